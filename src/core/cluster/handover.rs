@@ -5,7 +5,7 @@ use crate::decide::decide;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use crate::version::MetadataVersion;
-use ringlog_base::{LeaderEpoch, NodeId, SortedMap, TopicPartition};
+use ringlog_base::{LeaderEpoch, NodeId, SortedMap, SortedSet, TopicPartition};
 use ringlog_metrics::condition::DemotionReason;
 use std::time::Duration;
 
@@ -78,6 +78,17 @@ impl Handover {
         let expiry = self.asked_at + CONFIRMATION_LIFETIME;
         self.confirmed.extend(moves.into_iter().map(|it| (it, expiry)));
     }
+}
+
+/// Whether commands propose an ISR for a partition whose earlier proposal is still `waiting`. They must get no verdict: a
+/// leader takes a rejection to mean that no copy of its proposal will succeed, and stops waiting for the new follower.
+pub fn overtakes<'a>(commands: &[Command], waiting: impl Iterator<Item = &'a Command>) -> bool {
+    fn altered(command: &Command) -> impl Iterator<Item = TopicPartition> {
+        let changes = if let Command::AlterIsr { changes, .. } = command { &changes[..] } else { &[] };
+        changes.iter().map(|change| change.partition)
+    }
+    let own: SortedSet<_> = commands.iter().flat_map(altered).collect();
+    !own.is_empty() && waiting.flat_map(altered).any(|key| own.contains(&key))
 }
 
 /// How long a command may wait. A fencing never waits, because its broker is silent or has lost its disk.

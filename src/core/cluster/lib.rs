@@ -37,7 +37,7 @@ pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use decide::{acls_removed_by, check_config_change, check_new_mirrored_topic, decide, find_mirror};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
-pub use handover::{Handover, HandoverStep, LeaderMove};
+pub use handover::{Handover, HandoverStep, LeaderMove, overtakes};
 pub use mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorScope, MirrorSource, MirroredPartition,
     MirroredTopic, OMISSIONS_MAX, Omission, Phase, SourceLogin, SourceTopic, is_followed_setting,

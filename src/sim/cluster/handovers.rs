@@ -7,11 +7,11 @@ use super::{Cluster, health};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::client::{Client, PRODUCE};
 use crate::producer::request;
-use crate::workload::SimPartition;
+use crate::workload::{SimPartition, topic_name};
 use futures_lite::future::zip;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
-use ringlog_base::{NodeId, Offset};
-use ringlog_cluster::{Command, ConfigEdit, ConfigTarget, Demotion};
+use ringlog_base::{NodeId, Offset, join_all};
+use ringlog_cluster::{Command, ConfigEdit, ConfigTarget, Demotion, Reassignment};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -129,5 +129,46 @@ fn a_preferred_election_loses_nothing() {
         let mut router = Router::new(cluster.clone());
         assert_eq!(reassign(&mut router, PLACE, Some(replicas)).await, Some(0));
         elect(&mut router).await.expect("a broker answers");
+    });
+}
+
+#[test]
+fn many_elections_at_once_all_get_their_handover() {
+    let value = vec![7; RECORD_BYTES];
+    let batch = BatchBuilder::new(Codec::None, 0).record(1_767_225_600_000, None, Some(&value)).build();
+    run_with(1, 120, &SMALL_FETCHES, async |cluster, _| {
+        let count_led = |node: &&Rc<SimNode>| node.replicas().iter().filter(|it| it.leads.is_some()).count();
+        let leader = cluster.nodes.iter().max_by_key(count_led).expect("there are nodes");
+        let (exec, shard) = (&cluster.exec, leader.first_shard().expect("it serves"));
+        let led = leader.replicas().into_iter().filter(|it| it.leads.is_some());
+        let mut led = Vec::from_iter(led.map(|it| it.partition.partition).filter(|index| index.0 >= 3));
+        led.truncate(30);
+        let followers = others(cluster, leader);
+        let replicas = Vec::from_iter(followers.iter().map(|it| it.id()).chain([leader.id()]).map(NodeId));
+        let prefer_other = |&partition| Reassignment {
+            topic: topic_name(LARGE).into(),
+            partition,
+            replicas: Some(replicas.clone()),
+        };
+        let moves = led.iter().map(prefer_other).collect();
+        shard.command(Command::Reassign { moves, factor_may_change: false }).await;
+        let rate = RECORD_BYTES as u64 * u64::from(RECORDS_PER_SECOND);
+        followers.iter().for_each(|it| cluster.network.limit(it.host(), rate, SECOND / 1000));
+        let client = Client::new(exec, leader.connect().expect("it serves"));
+        for index in led.iter().chain(&led).chain(&led) {
+            let request = request((LARGE, index.0), &batch, 1);
+            let response: ProduceResponse = client.call(PRODUCE, &request).await.expect("it serves");
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        }
+        let elections = (0..).zip(&led).map(async |(nth, index)| {
+            exec.sleep(SECOND / 1000 * nth).await;
+            let partitions = Some(vec![(topic_name(LARGE).into(), *index)]);
+            shard.command(Command::ElectLeaders { partitions, unclean: false }).await;
+        });
+        assert_eq!(join_all(elections).await.len(), 30);
+        exec.sleep(5 * SECOND).await;
+        assert!(!leads(leader));
+        assert_eq!(leader.total(|it| it.acknowledged_truncations_total.get()), 0);
+        assert!(cluster.nodes.iter().all(|node| node.total(|it| it.incomplete_handovers_total.get()) == 0));
     });
 }

@@ -7,11 +7,12 @@ use super::voter::Voter;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::logging::{self, ClusterLogger, EarlierState, LogLine};
 use futures_lite::future::or;
-use ringlog_base::NodeId;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
+use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{
-    BalanceStep, Balancer, Command, CommandOutcome, Handover, HandoverStep, Heartbeat, HeartbeatReply,
-    MetadataRecord, MirrorCommand, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Handover, HandoverStep, Heartbeat,
+    HeartbeatReply, MetadataRecord, MirrorCommand, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+    overtakes,
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
@@ -76,14 +77,12 @@ impl Controller {
         });
     }
 
-    /// Notes that a proposal waits for a handover. Returns `None` if the controller has only repeated a waiting command,
-    /// and otherwise the number of proposals that were waiting already.
-    pub(super) fn begin_delay(&mut self, proposal: &Proposal) -> Option<usize> {
-        if matches!(proposal.from, Proposer::Controller) && self.delayed.contains(&proposal.commands) {
-            return None;
-        }
-        self.delayed.push(proposal.commands.clone());
-        Some(self.delayed.len() - 1)
+    /// Notes that a proposal waits for a handover. Returns false if the controller has only repeated a waiting command.
+    pub(super) fn begin_delay(&mut self, proposal: &Proposal) -> bool {
+        let is_new =
+            !matches!(proposal.from, Proposer::Controller) || !self.delayed.contains(&proposal.commands);
+        self.delayed.extend(is_new.then(|| proposal.commands.clone()));
+        is_new
     }
 
     pub(super) fn end_delay(&mut self, proposal: &Proposal) {
@@ -417,8 +416,16 @@ impl State {
         }
         let (mut all, mut decisions) = (Vec::new(), Vec::new());
         let mut earlier = EarlierState::default();
-        let (mut delayed, mut late) = (Vec::new(), Vec::new());
+        let (mut delayed, mut late) = (Vec::<Delayed>::new(), Vec::new());
         for mut proposal in std::mem::take(&mut self.controller.proposals) {
+            let waiting =
+                self.controller.delayed.iter().chain(delayed.iter().map(|it| &it.proposal.commands));
+            if overtakes(&proposal.commands, waiting.flatten()) {
+                let why = "An earlier change of these in-sync replicas waits for a handover.";
+                let refusal = CommandOutcome::Refused(CommandError::new(ErrorCode::RequestTimedOut, why));
+                decisions.push((proposal.from, vec![refusal; proposal.commands.len()]));
+                continue;
+            }
             match proposal.handover.step(now, &self.cluster, &proposal.commands) {
                 HandoverStep::Execute { late: leaders } => late.extend(leaders),
                 HandoverStep::Discard => proposal.commands.clear(),

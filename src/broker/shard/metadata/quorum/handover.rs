@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The pause before a leader is asked again. A call without a connection fails at once.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Only so many proposals of clients and brokers ask at a time, because the calls share a connection with Raft.
-const ASKING_MAX: usize = ringlog_base::limits::PEER_PIPELINE_MAX / 4;
+pub(super) const ASKING_MAX: usize = ringlog_base::limits::PEER_PIPELINE_MAX / 4;
 
 /// A proposal with the fields of its `HandoverStep::Ask`.
 pub(super) struct Delayed {
@@ -24,15 +24,20 @@ pub(super) struct Delayed {
 impl MetadataQuorum {
     /// Asks the leaders once, and then queues the proposal again.
     pub(super) fn delay(self: &Rc<Self>, Delayed { mut proposal, moves, until }: Delayed) {
-        let Some(others) = self.state.borrow_mut().controller.begin_delay(&proposal) else { return };
+        if !self.state.borrow_mut().controller.begin_delay(&proposal) {
+            return;
+        }
         let (this, role) = (self.clone(), self.role());
         self.node.world().spawn(async move {
-            if others < ASKING_MAX || matches!(proposal.from, Proposer::Controller) {
+            let mut turn = None;
+            let left = until.saturating_sub(this.node.world().mono());
+            if matches!(proposal.from, Proposer::Controller)
+                || this.node.within(left, async { turn = Some(this.announcers.acquire(1).await) }).await
+            {
                 let asked = moves.into_iter().map(|(leader, moves)| this.announce(leader, moves, until));
                 join_all(asked).await.into_iter().for_each(|moves| proposal.handover.confirm(moves));
-            } else {
-                this.node.world().sleep(PAUSE).await;
             }
+            drop(turn);
             this.state.borrow_mut().controller.end_delay(&proposal);
             if this.role() != role {
                 return this.reject(proposal.from);

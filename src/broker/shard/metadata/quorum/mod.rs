@@ -46,8 +46,8 @@ use bytes::Bytes;
 use controller::Controller;
 use locator::ControllerLocator;
 use publisher::Publisher;
-use ringlog_base::NodeId;
 use ringlog_base::notify::{Notify, OneShot};
+use ringlog_base::{NodeId, Semaphore};
 use ringlog_cluster::{ClusterState, Command, Handover, MetadataRecord};
 use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
@@ -73,6 +73,8 @@ pub(super) struct MetadataQuorum {
     locator: ControllerLocator,
     state: RefCell<State>,
     signals: Signals,
+    /// The proposals that announce their elections to leaders.
+    announcers: Rc<Semaphore>,
 }
 
 struct State {
@@ -163,6 +165,7 @@ impl MetadataQuorum {
             node_metrics,
             state,
             signals,
+            announcers: Rc::new(Semaphore::new(handover::ASKING_MAX)),
         })
     }
 

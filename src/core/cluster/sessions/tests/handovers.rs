@@ -1,7 +1,8 @@
 //! Tests of commands that wait for a handover.
 
 use super::*;
-use crate::{Handover, HandoverStep, MetadataRecord, MetadataVersion};
+use crate::{Handover, HandoverStep, IsrChange, MetadataRecord, MetadataVersion, overtakes};
+use ringlog_base::TopicPartition;
 
 const EXECUTE: HandoverStep = HandoverStep::Execute { late: Vec::new() };
 
@@ -55,4 +56,35 @@ fn a_waiting_shutdown_does_not_unfence_a_broker_that_has_crashed() {
     handover.step(it.now, &it.state, &stop);
     it.run(retire(&it, 1, true));
     assert_eq!(handover.step(it.now, &it.state, &stop), HandoverStep::Discard);
+}
+
+#[test]
+fn commands_without_a_handover_leave_a_leader_in_maintenance_alone() {
+    let mut it = cluster(MetadataVersion::V0_4);
+    it.set_maintenance(1, ConfigEdit::Set("true".to_owned()));
+    let edits = vec![("min.insync.replicas".to_owned(), ConfigEdit::Set("1".to_owned()))];
+    it.run(Command::EditConfigs { target: ConfigTarget::Brokers, edits });
+    assert_eq!(it.leaders(), [1, 2, 3, 1]);
+    it.run(retire(&it, 3, true));
+    assert_eq!(it.leaders(), [1, 2, 2, 1]);
+    it.run(Command::HandOverLeaders);
+    assert_eq!(it.leaders(), [2, 2, 2, 1]);
+}
+
+#[test]
+fn only_an_isr_change_of_the_same_partition_overtakes_a_waiting_one() {
+    let it = cluster(MetadataVersion::V0_4);
+    let alter = |places: std::ops::Range<usize>| {
+        let some = it.state.partitions().take(places.end).skip(places.start);
+        let changes = some.map(|(topic, partition, entry)| IsrChange {
+            partition: TopicPartition { topic: topic.id, partition },
+            leader_epoch: entry.leader_epoch,
+            partition_epoch: entry.partition_epoch,
+            isr: Vec::new(),
+        });
+        Command::AlterIsr { broker: NodeId(1), broker_epoch: it.entry(1).epoch, changes: changes.collect() }
+    };
+    let waiting = [retire(&it, 2, false), alter(0..2)];
+    let later = [alter(1..3), alter(2..4), retire(&it, 2, false)];
+    assert_eq!(later.map(|command| overtakes(&[command], waiting.iter())), [true, false, false]);
 }
