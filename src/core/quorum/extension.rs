@@ -5,7 +5,8 @@
 //! election after a crash isn't delayed.
 
 use super::mem_log::MemLog;
-use raft::{INVALID_ID, Raft};
+use super::raft_id;
+use raft::{INVALID_ID, Raft, StateRole};
 use ringlog_base::random::Random;
 
 /// The longest backoff is the election timeout, doubled so many times.
@@ -37,7 +38,7 @@ impl TimeoutExtension {
         // Slack protects a leader. Without a leader it would only prolong the outage after a split vote.
         let extension = self.backoff_ticks.max(if has_leader { slack_ticks } else { 0 });
         // A leader rejects proposals until its transfer has ended or timed out.
-        if raft.election_elapsed + 1 != timeout || raft.lead_transferee.is_some() {
+        if raft.election_elapsed + 1 != timeout || raft.lead_transferee.is_some() || has_active_quorum(raft) {
             self.held_ticks = 0;
         } else if self.held_ticks < extension {
             self.held_ticks = self.held_ticks.saturating_add(passed_ticks);
@@ -62,6 +63,14 @@ impl TimeoutExtension {
             self.elections = (self.elections + 1).min(DOUBLINGS_MAX);
         }
     }
+}
+
+/// Whether a leader will pass its next check of the quorum. Holding the timer for that check would make a leader that is cut
+/// off use its slack twice.
+fn has_active_quorum(raft: &Raft<MemLog>) -> bool {
+    let voters = || raft.store().members().voters().map(raft_id);
+    let is_active = |id: &u64| *id == raft.id || raft.prs().get(*id).is_some_and(|it| it.recent_active);
+    raft.state == StateRole::Leader && 2 * voters().filter(is_active).count() > voters().count()
 }
 
 #[cfg(test)]

@@ -151,3 +151,14 @@ fn a_follower_campaigns_soon_after_the_connection_to_the_leader_breaks() {
         assert!(net.round() - before < 9, "sooner than an election timeout of 10 ticks");
     }
 }
+
+#[test]
+fn a_leader_that_hears_nobody_uses_its_slack_once() {
+    for rounds in 100..110 {
+        let mut net = Net::new(3, 3);
+        net.quiet(rounds);
+        let leader = net.acting().expect("a leader is elected after a while");
+        let ticks = (0..1000).take_while(|_| net.tick_slowly(leader, 160)).count();
+        assert!((160..=180).contains(&ticks), "{ticks} ticks, with an election timeout of 10");
+    }
+}

@@ -183,6 +183,12 @@ impl Net {
     }
 
     /// The acting leader of the newest term.
+    /// Ticks one node alone, and returns whether it still acts as the leader.
+    pub(super) fn tick_slowly(&mut self, id: NodeId, slack_ticks: usize) -> bool {
+        self.step(id, QuorumInput::SlowTick { passed_ticks: 1, slack_ticks }).expect("nothing goes wrong");
+        self.nodes[&id].role.acting
+    }
+
     pub(super) fn acting(&self) -> Option<NodeId> {
         let acting = self.nodes.iter().filter(|(_, node)| node.quorum.is_some() && node.role.acting);
         acting.max_by_key(|(_, node)| node.role.term).map(|(id, _)| *id)
