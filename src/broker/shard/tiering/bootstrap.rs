@@ -229,6 +229,13 @@ impl Attempt<'_> {
         let now_ms = self.replicas.node().world().wall_ms();
         for (at, meta) in iter_batches(batches) {
             let batch = &batches[at..at + meta.bytes];
+            // The block's checksum doesn't cover damage before the upload, and the journal relies on the batch's CRC.
+            if !meta.crc_fits(batch) {
+                return Err(format!(
+                    "the batch at offset {} is damaged in the object store",
+                    meta.base_offset
+                ));
+            }
             let event = ReplicaEvent::Restored { meta, marker: EndMarker::read(batch), now_ms };
             partition.step_alone(event).append.ok_or_else(|| {
                 format!("the batch at offset {} doesn't continue the log", meta.base_offset)
