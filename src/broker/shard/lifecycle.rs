@@ -247,4 +247,10 @@ impl Shard {
     pub fn replicas(&self) -> Vec<ReplicaFacts> {
         reports::facts(self.0.partitions.replicas())
     }
+
+    /// See `LogStorage::log_visits`.
+    #[must_use]
+    pub fn log_visits(&self) -> u64 {
+        self.0.partitions.storage().log_visits()
+    }
 }

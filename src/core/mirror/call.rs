@@ -15,6 +15,8 @@ pub const TRANSACTIONS_MAX: usize = 16;
 pub enum MirrorCall {
     /// Report on the partitions of a mirror that the receiver leads.
     Report { mirror: Str },
+    /// Like `Report`, without the partitions. This call needs `MetadataVersion::V0_4`.
+    Findings { mirror: Str },
     /// Describe logs that the receiver leads, and look an epoch up in each.
     Outline { epochs: Vec<(TopicPartition, LeaderEpoch)> },
     /// Move the offsets of groups back for the last time, in reversed topics that fail over. Each topic comes with the end

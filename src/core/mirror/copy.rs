@@ -78,6 +78,12 @@ pub enum Step {
     Stop(String),
 }
 
+/// The lag of a copy that had all records of its source at a time, in ms.
+#[must_use]
+pub fn lag_of_complete(at_ms: i64, now_ms: i64) -> i64 {
+    Some(now_ms.saturating_sub(at_ms)).filter(|lag_ms| *lag_ms >= CURRENT_MS).unwrap_or(0)
+}
+
 /// The state of one partition's copy during one epoch of its leader here.
 #[derive(Debug, Default)]
 pub struct PartitionCopy {
@@ -160,9 +166,28 @@ impl PartitionCopy {
     /// How far the copy is behind, in ms. `None` while it has no record and has never been complete.
     #[must_use]
     pub fn lag_ms(&self, log: &LocalLog, now_ms: i64) -> Option<i64> {
-        let lag_ms = now_ms.saturating_sub(self.complete_until(log, now_ms)?).max(0);
-        let has_all = self.source_end.is_some_and(|end| end <= log.replicated_end);
-        Some(if has_all && lag_ms < CURRENT_MS { 0 } else { lag_ms })
+        let until_ms = self.complete_until(log, now_ms)?;
+        Some(if self.has_all(log) {
+            lag_of_complete(until_ms, now_ms)
+        } else {
+            now_ms.saturating_sub(until_ms).max(0)
+        })
+    }
+
+    fn has_all(&self, log: &LocalLog) -> bool {
+        self.source_end.is_some_and(|end| end <= log.replicated_end)
+    }
+
+    /// Whether only the source's next answer can give this copy something to do. Until then, one `confirm_complete` stands
+    /// for any number of calls of `confirm`.
+    #[must_use]
+    pub fn is_settled(&self, log: &LocalLog, rules: CopyRules) -> bool {
+        self.has_all(log) && self.source_start(rules) == self.source_start && self.source_start <= log.start
+    }
+
+    /// Like `confirm`, for a copy that was settled at that time.
+    pub fn confirm_complete(&mut self, at_ms: i64) {
+        (self.complete_ms, self.goal) = (Some(at_ms), None);
     }
 
     /// See `MirroredTopic::tombstones_after_ms`. A tombstone that was compacted before the copy began has taken its

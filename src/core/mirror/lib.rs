@@ -37,7 +37,9 @@ pub mod status;
 pub mod tiering;
 pub mod topics;
 
-pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step, why_not_copyable};
+pub use copy::{
+    Batch, CopyRules, LocalLog, PartitionCopy, Position, Step, lag_of_complete, why_not_copyable,
+};
 pub use finding::{Finding, Findings, Problem};
 pub use lanes::LaneLoads;
 pub use selection::Selection;

@@ -2,7 +2,7 @@
 //! the network.
 
 use crate::{Position, Problem};
-use ringlog_base::{ErrorCode, LeaderEpoch, SortedMap, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic};
 use std::time::Duration;
@@ -42,10 +42,14 @@ pub struct FetchSession {
 }
 
 impl FetchSession {
-    /// Builds the next request. Its response must be passed to `take_response`, or the session must be `reset`.
+    /// Builds the next request. `changed` has the partitions that are behind, and all that may have entered, left or changed in
+    /// `wanted` since the last request.
+    ///
+    /// The response must be passed to `take_response`, or the session must be `reset`.
     pub fn request(
         &mut self,
         wanted: &SortedMap<TopicPartition, Wanted>,
+        changed: &SortedSet<TopicPartition>,
         bytes: usize,
         wait: Duration,
     ) -> FetchRequest {
@@ -53,7 +57,8 @@ impl FetchSession {
             self.reset();
         }
         let mut forgotten_topics_data: Vec<ForgottenTopic> = Vec::new();
-        for (key, (topic, _)) in self.known.extract_if(.., |key, _| !wanted.contains_key(key)) {
+        let unwanted = changed.iter().filter(|key| !wanted.contains_key(key));
+        for (key, (topic, _)) in unwanted.filter_map(|key| self.known.remove_entry(key)) {
             match forgotten_topics_data.last_mut().filter(|last| last.topic_id == key.topic) {
                 Some(last) => last.partitions.push(key.partition.0),
                 None => forgotten_topics_data.push(ForgottenTopic {
@@ -63,11 +68,15 @@ impl FetchSession {
                 }),
             }
         }
-        let behind = wanted.values().filter(|it| it.is_behind).count();
+        let candidates: Vec<_> = match self.epoch {
+            0 => wanted.iter().collect(),
+            _ => changed.iter().filter_map(|key| wanted.get_key_value(key)).collect(),
+        };
+        let behind = candidates.iter().filter(|(_, it)| it.is_behind).count();
         let share = (BYTES_MAX / behind.next_power_of_two()).max(PARTITION_BYTES_MIN);
         // A source that grants no session serves the partitions in the order of the request.
         let (served, waiting) =
-            wanted.iter().partition::<Vec<_>, _>(|(key, _)| Some(**key) <= self.last_served);
+            candidates.into_iter().partition::<Vec<_>, _>(|(key, _)| Some(**key) <= self.last_served);
         let mut topics: Vec<FetchTopic> = Vec::new();
         for (key, it) in waiting.into_iter().chain(served) {
             let partition = FetchPartition {

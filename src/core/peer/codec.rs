@@ -146,6 +146,7 @@ enums! {
         6 FindMoved { groups },
         7 Outline { epochs },
         8 Rewind { log_ends },
+        9 Findings { mirror },
     }
 }
 

@@ -152,6 +152,7 @@ fn requests() -> Vec<PeerRequest> {
     vec![
         PeerRequest::Mirror(MirrorCall::Outline { epochs: vec![(partition(1), LeaderEpoch(2))] }),
         PeerRequest::Mirror(MirrorCall::Report { mirror: "m".into() }),
+        PeerRequest::Mirror(MirrorCall::Findings { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::StoreShares { is_final: true, groups: shares }),
         PeerRequest::Mirror(MirrorCall::ListShares),
         PeerRequest::Mirror(MirrorCall::Rewind { log_ends: vec![(TopicId([8; 16]), vec![5])] }),

@@ -344,10 +344,11 @@ pub enum ToMirrors {
         from: Origin,
         epochs: Vec<(TopicPartition, LeaderEpoch)>,
     },
-    /// This shard's part of `MirrorCall::Report`.
+    /// This shard's part of `MirrorCall::Report` or `MirrorCall::Findings`.
     Report {
         from: Origin,
         mirror: Str,
+        with_partitions: bool,
     },
     /// One coordinator's part of `MirrorCall::Keep`, to its shard.
     Keep {

@@ -122,11 +122,11 @@ fn refuse_all(offsets: &GroupOffsets, error: ErrorCode) -> Vec<Refused> {
 /// Answers a call to this broker with the help of its shards.
 pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
     let (mut all, mut pending) = (MirrorReply::default(), Vec::new());
+    let with_partitions = matches!(call, MirrorCall::Report { .. });
     match call {
-        MirrorCall::Report { mirror } => {
-            let ask =
-                |shard| node.ask_now(shard, |from| ToMirrors::Report { from, mirror: mirror.clone() }.into());
-            pending.extend(node.every_shard().map(ask));
+        MirrorCall::Report { mirror } | MirrorCall::Findings { mirror } => {
+            let report = |from| ToMirrors::Report { from, mirror: mirror.clone(), with_partitions }.into();
+            pending.extend(node.every_shard().map(|shard| node.ask_now(shard, report)));
         }
         MirrorCall::StoreShares { is_final, groups } => {
             all = share_groups::store_here(node, is_final, &groups).await

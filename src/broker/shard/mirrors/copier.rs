@@ -1,7 +1,8 @@
 //! The partitions of one mirror that this shard leads. The copier finds their leaders at the source, and has one task
 //! fetch from each of these brokers (`link`).
 
-use super::link::Link;
+use super::activity::Activity;
+use super::link::{Link, Work};
 use super::source::Source;
 use ringlog_admin::topology::Leader;
 use ringlog_base::notify::Notify;
@@ -13,6 +14,7 @@ use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
 use ringlog_mirror::{
     CopyRules, LaneLoads, LocalLog, PartitionCopy, Position, Problem, SourceView, Step, Wanted,
+    lag_of_complete,
 };
 use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_shard_context::LISTED_MAX;
@@ -61,22 +63,14 @@ struct Entry {
     /// The partition at the source. `None` until it is looked up, which happens from `paused_until` on.
     source: Option<Leader>,
     lane: usize,
-    /// Whether it had records in its last fetch, and that fetch was slow.
-    is_busy: bool,
+    /// The lane in which the partition is quiet (`activity`). Every change must wake it first.
+    quiet_in: Option<Lane>,
     paused_until: Duration,
     /// The time of the last good answer.
     answered_ms: i64,
     /// The number of errors since the last good answer, and the last of them.
     failures: u32,
     problem: Option<Problem>,
-}
-
-/// The partitions that a link may fetch now.
-#[derive(Default)]
-pub(super) struct Work {
-    pub(super) wanted: SortedMap<TopicPartition, Wanted>,
-    /// Whether other partitions of the link wait for their followers or their disk.
-    pub(super) has_waiting: bool,
 }
 
 pub(super) struct Copier {
@@ -86,8 +80,9 @@ pub(super) struct Copier {
     /// The source's settings and cluster ID, with which the tasks were started.
     source: (MirrorSource, String),
     partitions: RefCell<SortedMap<TopicPartition, Entry>>,
-    /// The lanes that have a link.
-    links: RefCell<SortedSet<Lane>>,
+    activity: RefCell<Activity>,
+    /// The partitions that had records in their last fetch, if that fetch was slow.
+    busy: RefCell<SortedSet<TopicPartition>>,
     budget: RefCell<TokenBucket>,
     /// When the throttle last made a fetch pause.
     throttled_at: Cell<Option<Duration>>,
@@ -105,7 +100,7 @@ impl Copier {
         logs: Rc<dyn MirrorLog>,
         room: AppendRoom,
     ) -> Rc<Self> {
-        let (partitions, links, lookup_due, is_ended) = Default::default();
+        let (partitions, activity, busy, lookup_due, is_ended) = Default::default();
         let (name, source) = (mirror.name.clone(), (mirror.source.clone(), mirror.source_cluster.clone()));
         let copier = Rc::new(Copier {
             node: node.clone(),
@@ -113,7 +108,8 @@ impl Copier {
             name,
             source,
             partitions,
-            links,
+            activity,
+            busy,
             throttled_at: Cell::default(),
             budget: RefCell::new(TokenBucket::empty(Duration::from_secs(1))),
             lookup_due,
@@ -147,6 +143,7 @@ impl Copier {
     pub(super) fn reconcile(self: &Rc<Self>, cluster: &ClusterState) {
         self.must_reconcile.set(false);
         let mut known = self.partitions.take();
+        known.iter_mut().for_each(|(key, entry)| self.wake(*key, entry));
         let mut partitions = self.partitions.borrow_mut();
         for (topic, mirrored) in
             cluster.topics_of_mirror(&self.name).filter(|(_, it)| !it.phase.is_promoted())
@@ -185,6 +182,7 @@ impl Copier {
                 partitions.insert(key, entry);
             }
         }
+        self.activity.borrow_mut().set_partitions(partitions.keys().copied());
     }
 
     /// Aborts the source's open transactions, which no coordinator here knows. Consumers with `read_committed` would
@@ -205,7 +203,18 @@ impl Copier {
     }
 
     fn with<T>(&self, key: TopicPartition, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.partitions.borrow_mut().get_mut(&key).map(change)
+        let mut partitions = self.partitions.borrow_mut();
+        let entry = partitions.get_mut(&key)?;
+        self.wake(key, entry);
+        Some(change(entry))
+    }
+
+    fn wake(&self, key: TopicPartition, entry: &mut Entry) {
+        if let Some(lane) = entry.quiet_in.take() {
+            let mut activity = self.activity.borrow_mut();
+            entry.copy.confirm_complete(activity.confirmed_ms(lane));
+            activity.wake(lane, key);
+        }
     }
 
     /// Finds the source's leaders of the partitions that lack one, and starts their links.
@@ -230,9 +239,10 @@ impl Copier {
                     let mut topics: Vec<_> = keys.iter().map(|key| key.topic).collect();
                     topics.dedup();
                     let view = source.view_of(&topics).await;
-                    for broker in keys.into_iter().filter_map(|key| self.route(key, view.as_ref())) {
+                    for key in keys {
+                        let Some(broker) = self.route(key, view.as_ref()) else { continue };
                         let lane = Lane { broker, index: 0 };
-                        if self.links.borrow_mut().insert(lane) {
+                        if self.activity.borrow_mut().join(lane, key) {
                             Link::start(self.clone(), source.fork(), lane, room.clone());
                         }
                     }
@@ -292,23 +302,28 @@ impl Copier {
         keys.into_iter().for_each(|key| self.fail(key, problem.clone()));
     }
 
-    /// Notes which partitions of a lane are `busy`, sorted, and moves some of them to other lanes. Returns the lanes that
+    /// Notes which partitions of a lane are `busy`, and moves some of them to other lanes. Returns the lanes that
     /// need a link.
-    pub(super) fn spread(&self, lane: Lane, busy: &[TopicPartition]) -> Vec<Lane> {
-        let (mut partitions, mut loads) = (self.partitions.borrow_mut(), LaneLoads::new(self.node.shards()));
-        for (key, entry) in partitions.iter_mut().filter(|(_, it)| it.is_in(Lane { index: it.lane, ..lane }))
-        {
-            entry.is_busy =
-                if entry.lane == lane.index { busy.binary_search(key).is_ok() } else { entry.is_busy };
-            loads.add(entry.lane, entry.is_busy);
+    pub(super) fn spread(&self, lane: Lane, busy: &SortedSet<TopicPartition>) -> Vec<Lane> {
+        let (mut partitions, mut all_busy) = (self.partitions.borrow_mut(), self.busy.borrow_mut());
+        all_busy.retain(|key| partitions.get(key).is_some_and(|it| it.source.is_some() && !it.is_in(lane)));
+        if busy.is_empty() {
+            return Vec::new();
         }
-        let mut new = Vec::new();
+        all_busy.extend(busy);
+        let (mut loads, mut new) = (LaneLoads::new(self.node.shards()), Vec::new());
+        for (key, entry) in partitions.iter().filter(|(_, it)| it.is_in(Lane { index: it.lane, ..lane })) {
+            loads.add(entry.lane, all_busy.contains(key));
+        }
         for key in busy {
             if let Some(entry) = partitions.get_mut(key).filter(|it| it.is_in(lane))
                 && let Some(index) = loads.relieve(lane.index)
             {
+                self.wake(*key, entry);
                 entry.lane = index;
-                new.extend(Some(Lane { index, ..lane }).filter(|to| self.links.borrow_mut().insert(*to)));
+                new.extend(
+                    Some(Lane { index, ..lane }).filter(|to| self.activity.borrow_mut().join(*to, *key)),
+                );
             }
         }
         new
@@ -316,7 +331,10 @@ impl Copier {
 
     /// Lets the partitions of a lane return to the first lane of their leaders.
     pub(super) fn dissolve(&self, lane: Lane) {
-        self.partitions.borrow_mut().values_mut().filter(|it| it.is_in(lane)).for_each(|it| it.source = None);
+        for (key, entry) in self.partitions.borrow_mut().iter_mut().filter(|(_, it)| it.is_in(lane)) {
+            self.wake(*key, entry);
+            entry.source = None;
+        }
         self.lookup_due.notify();
     }
 
@@ -326,31 +344,47 @@ impl Copier {
         log.end < entry.rules.backlog_end && self.logs.awaits_uploads(key)
     }
 
-    /// What a link has to fetch. `None` ends the link, because no partition needs it.
-    pub(super) fn work(&self, lane: Lane) -> Option<Work> {
-        let (mut work, mut starts) = (Work::default(), Vec::new());
-        for (key, entry) in self.partitions.borrow().iter().filter(|(_, entry)| entry.is_in(lane)) {
-            let log = self.logs.copying(*key).filter(|log| log.leader_epoch == entry.leader_epoch);
-            let log = log.filter(|log| !self.awaits_uploads(*key, entry, log));
-            let Some((log, source)) = log.filter(|log| entry.copy.may_fetch(log)).zip(entry.source) else {
-                work.has_waiting = true;
-                continue;
-            };
-            starts.extend(
-                Some((*key, entry.copy.source_start(entry.rules))).filter(|(_, start)| *start > log.start),
-            );
-            let (position, is_behind) = (entry.copy.position(&log), entry.copy.is_behind(&log));
-            work.wanted.insert(
-                *key,
-                Wanted { name: entry.name.clone(), position, leader_epoch: source.epoch, is_behind },
-            );
+    /// What a partition fetches next, and its log. `None` while it waits for its followers, its disk or its uploads.
+    fn next_fetch(&self, key: TopicPartition, entry: &Entry) -> Option<(Wanted, LocalLog)> {
+        let log = self.logs.copying(key).filter(|log| log.leader_epoch == entry.leader_epoch)?;
+        let source =
+            entry.source.filter(|_| !self.awaits_uploads(key, entry, &log) && entry.copy.may_fetch(&log))?;
+        let (position, is_behind) = (entry.copy.position(&log), entry.copy.is_behind(&log));
+        Some((Wanted { name: entry.name.clone(), position, leader_epoch: source.epoch, is_behind }, log))
+    }
+
+    /// Brings the work of a link up to date. Returns false if the link has to end, because no partition needs it.
+    pub(super) fn update(&self, lane: Lane, work: &mut Work) -> bool {
+        if self.is_ended.get() {
+            return false;
         }
+        let Work { wanted, awake, changed, has_waiting } = work;
+        awake.extend(self.activity.borrow_mut().take_arrivals(lane));
+        let (partitions, mut starts) = (self.partitions.borrow(), Vec::new());
+        *has_waiting = false;
+        awake.retain(|&key| {
+            let entry = partitions.get(&key).filter(|it| it.is_in(lane));
+            if entry.is_some_and(|it| it.quiet_in.is_some()) {
+                return false;
+            }
+            changed.insert(key);
+            if let Some((entry, (next, log))) = entry.and_then(|it| Some(it).zip(self.next_fetch(key, it))) {
+                starts
+                    .extend(Some((key, entry.copy.source_start(entry.rules))).filter(|it| it.1 > log.start));
+                wanted.insert(key, next);
+            } else {
+                *has_waiting |= entry.is_some();
+                wanted.remove(&key);
+            }
+            entry.is_some()
+        });
+        drop(partitions);
         starts.into_iter().for_each(|(key, start)| self.logs.move_start(key, start));
-        if work.wanted.is_empty() && !work.has_waiting {
-            self.links.borrow_mut().remove(&lane);
-            return None;
+        let is_needed = *has_waiting || !wanted.is_empty();
+        if !is_needed {
+            self.activity.borrow_mut().end_lane(lane);
         }
-        Some(work)
+        is_needed
     }
 
     /// Lets the state of a partition judge an answer, unless the partition has moved on since it asked.
@@ -398,10 +432,26 @@ impl Copier {
         self.judge(key, asked, |entry, log| entry.copy.take_range(start, end, log));
     }
 
-    /// Notes that the source had nothing new for a partition at a time.
-    pub(super) fn confirm(&self, key: TopicPartition, at_ms: i64) {
-        if let Some(log) = self.logs.led(key) {
-            self.with(key, |entry| entry.copy.confirm(&log, at_ms));
+    /// Notes that the source had nothing new at a time for the partitions of a fetch, except the `answered` ones, which are
+    /// sorted. A source also leaves out partitions that are behind while their records aren't ready.
+    pub(super) fn confirm(&self, lane: Lane, work: &Work, answered: &[TopicPartition], at_ms: i64) {
+        answered.iter().for_each(|key| _ = self.with(*key, |_| ()));
+        self.activity.borrow_mut().confirm(lane, at_ms);
+        for (key, asked) in
+            work.awake_wanted().filter(|(key, it)| !it.is_behind && answered.binary_search(key).is_err())
+        {
+            let Some(log) = self.logs.led(key) else { continue };
+            self.with(key, |entry| {
+                entry.copy.confirm(&log, at_ms);
+                if entry.is_in(lane)
+                    && entry.problem.is_none()
+                    && entry.copy.is_settled(&log, entry.rules)
+                    && self.next_fetch(key, entry).is_some_and(|(next, _)| next == *asked)
+                {
+                    entry.quiet_in = Some(lane);
+                    self.activity.borrow_mut().set_quiet(lane, key);
+                }
+            });
         }
     }
 
@@ -463,13 +513,14 @@ impl Copier {
     }
 
     pub(super) fn links(&self) -> usize {
-        self.links.borrow().len()
+        self.activity.borrow().lanes()
     }
 
     /// The partitions that have stopped or keep failing, by reason, and the lag of those that fetch.
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        let (mut faults, mut records, mut lag_ms) = (SortedMap::<_, PartitionNames>::new(), 0, 0);
-        for report in self.reports() {
+        let (mut faults, mut records) = (SortedMap::<_, PartitionNames>::new(), 0);
+        let mut lag_ms = self.quiet_lag_ms().unsigned_abs();
+        for report in self.awake_reports() {
             let entry = &self.partitions.borrow()[&report.partition];
             if let Some(Problem { is_stop, text }) = report.problem.clone()
                 && (entry.stop.is_some() || entry.failures >= FAILURES_LOGGED)
@@ -500,7 +551,30 @@ impl Copier {
             .collect()
     }
 
+    /// The largest `PartitionReport::lag_ms` of the quiet partitions. They have no problem and lack no record.
+    pub(super) fn quiet_lag_ms(&self) -> i64 {
+        let oldest_ms = self.activity.borrow().oldest_confirmed_ms();
+        oldest_ms.map_or(0, |at_ms| lag_of_complete(at_ms, self.node.world().wall_ms()))
+    }
+
+    pub(super) fn awake_reports(&self) -> Vec<PartitionReport> {
+        let (partitions, activity) = (self.partitions.borrow(), self.activity.borrow());
+        self.report(&mut activity.awake().iter().filter_map(|key| partitions.get_key_value(key)))
+    }
+
+    /// Reports on all partitions. A quiet partition whose log has changed, for example by a repair, wakes up here.
     pub(super) fn reports(&self) -> Vec<PartitionReport> {
+        for (key, entry) in self.partitions.borrow_mut().iter_mut() {
+            let Some(lane) = entry.quiet_in else { continue };
+            entry.copy.confirm_complete(self.activity.borrow().confirmed_ms(lane));
+            if self.logs.led(*key).is_none_or(|log| !entry.copy.is_settled(&log, entry.rules)) {
+                self.wake(*key, entry);
+            }
+        }
+        self.report(&mut self.partitions.borrow().iter())
+    }
+
+    fn report(&self, entries: &mut dyn Iterator<Item = (&TopicPartition, &Entry)>) -> Vec<PartitionReport> {
         let now_ms = self.node.world().wall_ms();
         let report = |(&partition, entry): (&TopicPartition, &Entry)| {
             let (log, copy) =
@@ -522,10 +596,9 @@ impl Copier {
                 problem: entry.stop.clone().or_else(|| entry.problem.clone()).or(waiting),
             })
         };
-        let reports: Vec<_> = self.partitions.borrow().iter().filter_map(report).collect();
         // A leader that gets no metadata stops serving, and has no report then.
-        self.must_reconcile.update(|must| must || reports.len() < self.partitions.borrow().len());
-        reports
+        let note_missing = |report: &Option<_>| self.must_reconcile.update(|must| must || report.is_none());
+        entries.map(report).inspect(note_missing).flatten().collect()
     }
 }
 
@@ -541,7 +614,7 @@ impl Entry {
             is_aborting: false,
             source: None,
             lane: 0,
-            is_busy: false,
+            quiet_in: None,
             paused_until: Duration::ZERO,
             answered_ms: 0,
             failures: 0,

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `source` | connections to a source, and the questions to it |
 //! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
+//! | `activity` | which of these partitions are quiet |
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
 //! | `standby` | another broker supervises while that broker can't reach the source |
 //! | `survey`, `hidden`, `groups`, `group_settings`, `share_groups`, `delivery` | one round of that work |
@@ -15,6 +16,7 @@
 //!
 //! All that must survive a crash is in the metadata or in the logs. The tasks here can end and begin again at any time.
 
+mod activity;
 mod admin;
 mod calls;
 mod copier;
@@ -103,9 +105,9 @@ impl Mirrors {
                 let reply = calls::keep_here(&node, coordinator, &mirror).await;
                 node.with_outbox(|out| out.answer(from, Box::new(reply)));
             }),
-            ToMirrors::Report { from, mirror } => {
-                let partitions =
-                    self.copiers.borrow().get(&mirror).map(|it| it.reports()).unwrap_or_default();
+            ToMirrors::Report { from, mirror, with_partitions } => {
+                let copier = self.copiers.borrow().get(&mirror).filter(|_| with_partitions).cloned();
+                let partitions = copier.map(|it| it.reports()).unwrap_or_default();
                 let is_due = node.is_first() && node.view().read().first_active_broker() == Some(node.id());
                 let found = self.supervisors.borrow().get(&mirror).map(|it| it.findings());
                 let mut findings =
@@ -198,16 +200,17 @@ impl Mirrors {
     }
 
     fn update_metrics(&self) {
-        let reports: Vec<_> = self.copiers.borrow().values().flat_map(|copier| copier.reports()).collect();
+        let reports: Vec<_> =
+            self.copiers.borrow().values().flat_map(|copier| copier.awake_reports()).collect();
         let problems = |is_stop| {
             reports.iter().filter(|it| it.problem.as_ref().is_some_and(|it| it.is_stop == is_stop)).count()
         };
         let metrics = self.node.metrics();
         let lags = reports.iter().filter_map(|it| it.lag());
         metrics.mirror_lag_records.set(usize::try_from(lags.fold(0, i64::saturating_add)).unwrap_or(0));
-        metrics
-            .mirror_lag_seconds
-            .set(usize::try_from(reports.iter().map(|it| it.lag_ms).max().unwrap_or(0)).unwrap_or(0));
+        let quiet_ms = self.copiers.borrow().values().map(|copier| copier.quiet_lag_ms()).max();
+        let lag_ms = reports.iter().map(|it| it.lag_ms).fold(quiet_ms.unwrap_or(0), i64::max);
+        metrics.mirror_lag_seconds.set(usize::try_from(lag_ms).unwrap_or(0));
         let count =
             |states: &[State]| self.supervisors.borrow().values().map(|it| it.count(states)).sum::<usize>();
         metrics.mirror_subjects_left_out.set(count(&[State::LeftOut]));

@@ -1,11 +1,11 @@
 //! The task that fetches the partitions of one shard from one broker of the source, as a consumer does.
 
-use super::copier::{Copier, Lane, Work};
+use super::copier::{Copier, Lane};
 use super::source::{Source, problem_of};
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{Place, api};
 use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, PoolKind, Share};
-use ringlog_base::{Offset, PartitionIndex, SortedMap, TopicId, TopicPartition};
+use ringlog_base::{Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_mirror::{Batch, FetchSession, FetchSize, Problem, Step, Wanted};
 use ringlog_shard_context::message::ToMirrors;
@@ -46,6 +46,25 @@ const IDS_FROM: i16 = 13;
 
 type Answers = Vec<(TopicPartition, PartitionData)>;
 
+/// The partitions of a link, as of the last `Copier::update`.
+#[derive(Default)]
+pub(super) struct Work {
+    /// The partitions that may be fetched now.
+    pub(super) wanted: SortedMap<TopicPartition, Wanted>,
+    /// The partitions that aren't quiet. Only these are updated.
+    pub(super) awake: SortedSet<TopicPartition>,
+    /// The partitions that were updated since the last request.
+    pub(super) changed: SortedSet<TopicPartition>,
+    /// Whether other partitions of the link wait for their followers or their disk.
+    pub(super) has_waiting: bool,
+}
+
+impl Work {
+    pub(super) fn awake_wanted(&self) -> impl Iterator<Item = (TopicPartition, &Wanted)> {
+        self.awake.iter().filter_map(|key| Some((*key, self.wanted.get(key)?)))
+    }
+}
+
 pub(super) struct Link {
     copier: Rc<Copier>,
     source: Source,
@@ -68,10 +87,11 @@ impl Link {
     /// Fetches until no partition is in its lane. A failure takes all partitions away.
     async fn run(mut self) {
         let (world, mut idle) = (self.source.node().world().clone(), IDLE_MIN);
-        while let Some(work) = self.copier.work(self.lane) {
+        let mut work = Work::default();
+        while self.copier.update(self.lane, &mut work) {
             // Partitions that wait for their followers have a backlog, and shouldn't wait behind an idle fetch as well.
             let is_idle = work.wanted.is_empty()
-                || work.has_waiting && idle < LINGER && work.wanted.values().all(|it| !it.is_behind);
+                || work.has_waiting && idle < LINGER && work.awake_wanted().all(|(_, it)| !it.is_behind);
             let pause =
                 self.copier.pause().min(THROTTLE_PAUSE_MAX).max(if is_idle { idle } else { Duration::ZERO });
             let Some((bytes, _memory)) = pause.is_zero().then(|| self.reserve()).flatten() else {
@@ -81,7 +101,7 @@ impl Link {
             };
             idle = IDLE_MIN;
             let began = world.mono();
-            match self.fetch(&work, bytes).await {
+            match self.fetch(&mut work, bytes).await {
                 Ok(pause) => world.sleep((began + pause).saturating_sub(world.mono())).await,
                 Err(problem) => {
                     self.source.disconnect(Some(self.lane.broker));
@@ -115,12 +135,13 @@ impl Link {
     }
 
     /// Fetches once, and appends the records. Returns the time from this fetch to the next.
-    async fn fetch(&mut self, work: &Work, bytes: usize) -> Result<Duration, Problem> {
+    async fn fetch(&mut self, work: &mut Work, bytes: usize) -> Result<Duration, Problem> {
         let (node, wait) = (self.source.node().clone(), if work.has_waiting { SHORT_WAIT } else { WAIT });
         let connection = self.source.connection(Some(self.lane.broker)).await?;
         let version =
             connection.versions().pick(api::FETCH_WITH_EPOCH, connection.broker()).map_err(problem_of)?;
-        let (request, began) = (self.session.request(&work.wanted, bytes, wait), node.now());
+        let changed = std::mem::take(&mut work.changed);
+        let (request, began) = (self.session.request(&work.wanted, &changed, bytes, wait), node.now());
         let response: FetchResponse =
             connection.call(api::FETCH_WITH_EPOCH, &request).await.map_err(problem_of)?;
         let took = Duration::from_millis(node.now().mono_ms - began.mono_ms);
@@ -139,22 +160,16 @@ impl Link {
         if version < IDS_FROM {
             self.check_topic_ids(&mut answers, &work.wanted).await?;
         }
-        // A source leaves out partitions that have records: all under a quota, and those that are behind while their
-        // records aren't ready.
+        // Under a quota, a source leaves out all partitions.
         if quota_pause.is_zero() {
-            let is_answered =
-                |key: &TopicPartition| answers.binary_search_by_key(key, |(key, _)| *key).is_ok();
-            work.wanted
-                .keys()
-                .filter(|key| !is_answered(key) && !work.wanted[*key].is_behind)
-                .for_each(|key| self.copier.confirm(*key, at_ms));
+            let answered = Vec::from_iter(answers.iter().map(|(key, _)| *key));
+            self.copier.confirm(self.lane, work, &answered, at_ms);
         }
-        let is_slow = took > SPLIT_TIME && received >= SPLIT_BYTES && quota_pause.is_zero();
-        let is_busy = |key: &TopicPartition| {
-            let answer = answers.binary_search_by_key(key, |(key, _)| *key);
-            work.wanted[key].is_behind || answer.is_ok_and(|at| size(&answers[at].1) > 0)
-        };
-        let busy = Vec::from_iter(work.wanted.keys().copied().filter(|key| is_slow && is_busy(key)));
+        let mut busy = SortedSet::new();
+        if took > SPLIT_TIME && received >= SPLIT_BYTES && quota_pause.is_zero() {
+            busy.extend(work.awake_wanted().filter(|(_, it)| it.is_behind).map(|(key, _)| key));
+            busy.extend(answers.iter().filter(|(_, data)| size(data) > 0).map(|(key, _)| *key));
+        }
         let has_more = self.take_answers(answers, &work.wanted, at_ms).await? || received >= bytes / 2;
         self.balance(received, &busy);
         self.size.observe(received, has_more, took);
@@ -166,7 +181,7 @@ impl Link {
     }
 
     /// Gives some of the `busy` partitions to other links, or ends an additional link that has little to do.
-    fn balance(&mut self, received: usize, busy: &[TopicPartition]) {
+    fn balance(&mut self, received: usize, busy: &SortedSet<TopicPartition>) {
         let (now, (bytes, since)) = (self.source.node().world().mono(), self.traffic);
         self.traffic = if bytes + received >= BUSY_BYTES { (0, now) } else { (bytes + received, since) };
         for lane in self.copier.spread(self.lane, busy) {

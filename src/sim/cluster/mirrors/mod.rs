@@ -9,6 +9,7 @@
 //! | `reversals` | clusters that swap their roles again and again |
 //! | `histories` | sources that change their history |
 //! | `backlogs` | old records, which must not count as new |
+//! | `quiet` | partitions that get no records |
 //! | `tiered` | copies that are uploaded to an object store |
 //! | `distant` | a source behind a slow link |
 
@@ -18,6 +19,7 @@ mod distant;
 mod histories;
 pub(super) mod moves;
 mod queues;
+mod quiet;
 mod reversals;
 mod tiered;
 mod workload;
