@@ -43,6 +43,7 @@ pub(crate) fn answer(shard: &Shard, recorder: &Recorder, watch: &Watch, query: &
         Query::Apis => Answer::Apis(shard.apis()),
         Query::Clients { after } => Answer::Clients(shard.clients(after.as_deref(), SLICE)),
         Query::Partitions { after } => Answer::Partitions(shard.partition_use(*after, SLICE)),
+        Query::Topics { after } => Answer::Topics(shard.topic_use(*after, SLICE)),
         Query::BusyTopics { after } => {
             Answer::BusyTopics { source: recorder.source(), list: shard.busy_topics(after.as_deref(), SLICE) }
         }

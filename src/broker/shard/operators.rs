@@ -3,7 +3,7 @@
 
 use super::Shard;
 use bytes::Bytes;
-use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicPartition};
+use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicId, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::connection_limits;
 use ringlog_group::CommittedOffset;
@@ -11,7 +11,7 @@ use ringlog_group::rebalance_history::Rebalance;
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{
     Answer, ApiUse, BusyTopic, ClientUse, ConsumerLag, EncodedAnswer, OperatorProof, OperatorRefusal,
-    PartitionUse, Query,
+    PartitionUse, Query, TopicUse,
 };
 use ringlog_security::Principal;
 use ringlog_shard_partitions::reports;
@@ -36,6 +36,13 @@ impl Shard {
     #[must_use]
     pub fn partition_use(&self, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
         reports::partition_use(self.0.partitions.replicas(), after, most)
+    }
+
+    /// The usage of at most `most` topics on this shard, in order, beginning after the topic `after`.
+    #[must_use]
+    pub fn topic_use(&self, after: Option<TopicId>, most: usize) -> Vec<TopicUse> {
+        let replicas = self.0.partitions.replicas();
+        replicas.busy_topics().totals(after, most, &|id| replicas.storage().topic_bytes(id))
     }
 
     /// At most `most` topics with recent traffic on this shard, in order, beginning after `after`.

@@ -63,15 +63,14 @@ fn read_clients(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, 
     Some(clients)
 }
 
-/// Bytes in, records in, bytes out and size of each topic, by partition.
+/// Bytes in, records in, bytes out and size of each topic, by shard and topic ID.
 fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, Sources<4>>> {
-    let entries_in = |answer| if let Answer::Partitions(slice) = answer { Some(slice) } else { None };
-    let list =
-        read_list(node, shards, entries_in, |last| Query::Partitions { after: last.map(|it| it.partition) });
+    let entries_in = |answer| if let Answer::Topics(slice) = answer { Some(slice) } else { None };
+    let list = read_list(node, shards, entries_in, |last| Query::Topics { after: last.map(|it| it.id) });
     let mut topics: SortedMap<String, Sources<4>> = SortedMap::new();
-    for (_, it) in list? {
+    for (shard, it) in list? {
         let counts = [it.produced_bytes, it.produced_records, it.fetched_bytes, it.size_bytes];
-        topics.entry(it.topic.to_string()).or_default().insert(it.partition.to_string(), counts);
+        topics.entry(it.topic.to_string()).or_default().insert(format!("{}/{}", shard.0, it.id), counts);
     }
     Some(topics)
 }
@@ -116,21 +115,20 @@ impl Usage {
     }
 
     fn write_topics(&mut self, topics: &SortedMap<String, Sources<4>>, text: &mut MetricsText) {
-        let traffic = |partitions: &Sources<4>| {
-            let counts = partitions.iter().map(|(partition, [bytes_in, records, bytes_out, _])| {
-                (partition.clone(), [*bytes_in, *records, *bytes_out])
+        let traffic = |sources: &Sources<4>| {
+            let counts = sources.iter().map(|(source, [bytes_in, records, bytes_out, _])| {
+                (source.clone(), [*bytes_in, *records, *bytes_out])
             });
             counts.collect()
         };
-        self.topics
-            .update(topics.iter().map(|(name, partitions)| (name.clone(), traffic(partitions))).collect());
+        self.topics.update(topics.iter().map(|(name, sources)| (name.clone(), traffic(sources))).collect());
         for (nth, family) in [TOPIC_PRODUCED, TOPIC_RECORDS, TOPIC_FETCHED].into_iter().enumerate() {
             let own = self.topics.own().map(|(name, counts)| (name, counts[nth]));
             write_by_name(text, family, "topic", own, self.topics.rest().map(|counts| counts[nth]));
         }
-        let size = |partitions: &Sources<4>| partitions.values().map(|[.., size]| size).sum();
+        let size = |sources: &Sources<4>| sources.values().map(|[.., size]| size).sum();
         let mut sizes: Vec<(&str, u64)> =
-            topics.iter().map(|(name, partitions)| (name.as_str(), size(partitions))).collect();
+            topics.iter().map(|(name, sources)| (name.as_str(), size(sources))).collect();
         sizes.order_by_key(|(_, size)| std::cmp::Reverse(*size));
         let (own, rest) = sizes.split_at(sizes.len().min(TOPICS_MAX));
         let rest = (!rest.is_empty()).then(|| rest.iter().map(|(_, size)| size).sum());

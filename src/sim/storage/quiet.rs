@@ -155,3 +155,23 @@ fn the_pause_of_the_scrubber_grows_with_the_number_of_logs() {
         assert!((99..=101).contains(&pause.as_secs()), "{pause:?}");
     });
 }
+
+#[test]
+fn the_size_of_a_topic_counts_active_and_quiet_logs() {
+    Machine::run(1, async |machine| {
+        machine.start_with_checks(false).await;
+        let storage = machine.storage(key(0));
+        let check = || {
+            let sum: u64 = (0..2).filter_map(|index| Some(storage.reader(key(index))?.size_bytes())).sum();
+            let visits = storage.log_visits();
+            assert_eq!((storage.topic_bytes(key(0).topic), storage.log_visits()), (sum, visits));
+            assert!(sum > 0);
+        };
+        for index in [0, 1, 0] {
+            machine.append_durably(key(index), 500).await;
+            check();
+            machine.wait_until_quiet().await;
+            check();
+        }
+    });
+}

@@ -265,8 +265,8 @@ impl MetadataApplier {
         match opened {
             Ok(OpenedLog { state, status }) => {
                 let replica = Replica::new(self.node.id(), rules, state);
-                let mut partition =
-                    Partition::new(key, replica, status, name, self.replicas.busy_topics().meter());
+                let meter = self.replicas.busy_topics().meter(key.topic, &name);
+                let mut partition = Partition::new(key, replica, status, name, meter);
                 partition.set_rules(rules, tier);
                 let head = self.node.view().read().tier().head(key);
                 partition.step_alone(ReplicaEvent::Tiered { offsets: head.map(|it| it.start..it.end()) });

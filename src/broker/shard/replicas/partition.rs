@@ -322,12 +322,12 @@ impl Partition {
     pub fn count_produced(&mut self, meta: &BatchMeta) {
         self.traffic.produced_bytes += meta.bytes as u64;
         self.traffic.produced_records += u64::from(meta.count.unsigned_abs());
-        self.meter.add(&self.topic, [meta.bytes as u64, meta.count.unsigned_abs().into(), 0]);
+        self.meter.add([meta.bytes as u64, meta.count.unsigned_abs().into(), 0]);
     }
 
     pub fn count_fetched(&mut self, bytes: usize) {
         self.traffic.fetched_bytes += bytes as u64;
-        self.meter.add(&self.topic, [0, 0, bytes as u64]);
+        self.meter.add([0, 0, bytes as u64]);
     }
 
     pub fn usage(&self, size_bytes: u64) -> PartitionUse {

@@ -47,7 +47,8 @@ impl Bench {
         let mut bench = Bench::default();
         for key in (0..1000).map(key) {
             let replica = Replica::new(NodeId(1), RULES, RecoveredState::default());
-            let meter = std::rc::Rc::new(crate::busy_topics::BusyTopics::default()).meter();
+            let meter =
+                std::rc::Rc::new(crate::busy_topics::BusyTopics::default()).meter(key.topic, &"t".into());
             let mut partition = Partition::new(key, replica, LogStatus::default(), "t".into(), meter);
             bench.ticker.add(&mut partition);
             bench.table.insert(key, partition);

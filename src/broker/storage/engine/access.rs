@@ -5,7 +5,7 @@ use super::LogStorage;
 use crate::journal::Unwritten;
 use crate::log::{LogConf, PartitionLog, ReadPlan, TimestampPlan};
 use ringlog_base::notify::Notify;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, TopicId, TopicPartition};
 use ringlog_log::retention::RetentionCandidate;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::BatchMeta;
@@ -279,6 +279,12 @@ impl LogStorage {
     /// Puts a log among `active_logs` for some seconds.
     pub fn wake(&self, key: TopicPartition) {
         self.engine.logs.wake(key);
+    }
+
+    /// The size of a topic's open logs. The quiet logs aren't visited.
+    #[must_use]
+    pub fn topic_bytes(&self, topic: TopicId) -> u64 {
+        self.engine.logs.topic_bytes(topic)
     }
 
     /// How often a log was visited so far, except by a lookup of an active log. It measures the periodic work.

@@ -5,7 +5,7 @@
 
 use crate::log::{CheckpointJob, PartitionLog};
 use crate::status::LogState;
-use ringlog_base::{Order, PartitionMap, SortedMap, SortedSet, TopicId, TopicPartition};
+use ringlog_base::{Order, PartitionIndex, PartitionMap, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_log::journal::{Address, Part};
 use ringlog_log::plan::{Counted, LogSummary, Queue, QuietLogs, Ruler};
 use std::cell::{Cell, Ref, RefCell, RefMut};
@@ -57,6 +57,8 @@ pub(super) struct OpenLogs {
     active: RefCell<PartitionMap<Box<Slot>>>,
     quiet: RefCell<SortedMap<TopicPartition, QuietSlot>>,
     totals: RefCell<QuietLogs>,
+    /// The size of each topic's quiet logs, if it isn't 0.
+    quiet_bytes: RefCell<SortedMap<TopicId, u64>>,
     /// The lanes of the topics that don't use lane 0.
     lanes: RefCell<SortedMap<TopicId, u8>>,
     /// A compaction run has failed. These logs aren't compacted again until the broker restarts.
@@ -117,6 +119,7 @@ impl OpenLogs {
         let Some(mut it) = self.quiet.borrow_mut().remove(&key) else { return };
         it.check();
         self.totals.borrow_mut().remove(key, &it.counted);
+        self.change_quiet_bytes(key.topic, |bytes| bytes - it.slot.log.size_bytes());
         it.slot.log.move_to_lane(self.lane_of(key));
         self.active.borrow_mut().insert(key, it.slot);
     }
@@ -133,8 +136,24 @@ impl OpenLogs {
         for (key, summary) in chosen {
             let slot = active.remove(&key).expect("the log was just found");
             let counted = self.totals.borrow_mut().add(key, summary, ruler.unwrap_or(&no_files));
+            self.change_quiet_bytes(key.topic, |bytes| bytes + slot.log.size_bytes());
             self.quiet.borrow_mut().insert(key, QuietSlot { slot, counted, since_ms: now_ms });
         }
+    }
+
+    fn change_quiet_bytes(&self, topic: TopicId, change: impl FnOnce(u64) -> u64) {
+        let mut all = self.quiet_bytes.borrow_mut();
+        match change(all.get(&topic).copied().unwrap_or(0)) {
+            0 => all.remove(&topic),
+            bytes => all.insert(topic, bytes),
+        };
+    }
+
+    pub(super) fn topic_bytes(&self, topic: TopicId) -> u64 {
+        let [first, last] =
+            [0, i32::MAX].map(|index| TopicPartition { topic, partition: PartitionIndex(index) });
+        let active: u64 = self.active.borrow().range(first..=last).map(|(_, it)| it.log.size_bytes()).sum();
+        active + self.quiet_bytes.borrow().get(&topic).copied().unwrap_or(0)
     }
 
     /// The totals of the quiet logs. No log can become active while they are borrowed.

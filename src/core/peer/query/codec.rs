@@ -5,7 +5,7 @@
 
 use super::{
     Answer, ApiUse, BusyTopic, ClientUse, ConsumerLag, NodeConditions, PartitionUse, Query, ReadPosition,
-    SlowRequestText,
+    SlowRequestText, TopicUse,
 };
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
@@ -150,6 +150,7 @@ enums! {
         21 LastWords { node, why },
         22 Shares { skip },
         31 BusyTopics { after },
+        32 Topics { after },
     }
     Answer {
         0 Unknown,
@@ -171,6 +172,7 @@ enums! {
         30 FetchOffsets(list),
         22 Shares(list),
         31 BusyTopics { source, list },
+        32 Topics(list),
     }
     LetterProblem {
         0 NoTopic { topic },
@@ -326,6 +328,7 @@ structs! {
     ApiUse { api, requests, errors }
     ClientUse { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
     BusyTopic { topic, generation, produced_bytes, produced_records, fetched_bytes }
+    TopicUse { id, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     CommittedOffset { group, topic, partition, offset, rate, reader }
     ReadPosition { topic, partition, offset }

@@ -10,7 +10,7 @@ pub use codec::EncodedAnswer;
 pub(crate) use codec::{put_answers, put_query, read_answers, read_query};
 pub use handle::{NodeHandle, OperatorProof, OperatorRefusal};
 
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, TopicId, TopicPartition};
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
@@ -83,6 +83,10 @@ pub enum Query {
     BusyTopics {
         after: Option<Str>,
     },
+    /// One page of the topics with replicas on the shard, sorted by ID.
+    Topics {
+        after: Option<TopicId>,
+    },
 }
 
 /// One shard's answer to a `Query`.
@@ -121,6 +125,7 @@ pub enum Answer {
     },
     /// The offsets that the shard knows, each with its index in the query.
     FetchOffsets(Vec<(usize, Offset)>),
+    Topics(Vec<TopicUse>),
 }
 
 /// The conditions that one shard of a node reports.
@@ -180,6 +185,18 @@ pub struct BusyTopic {
     pub produced_bytes: u64,
     pub produced_records: u64,
     pub fetched_bytes: u64,
+}
+
+/// What clients have written to a topic and read from it on one shard, since the shard got its first replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicUse {
+    pub id: TopicId,
+    pub topic: Str,
+    pub produced_bytes: u64,
+    pub produced_records: u64,
+    pub fetched_bytes: u64,
+    /// The size of the shard's replicas.
+    pub size_bytes: u64,
 }
 
 /// The offset up to which a group has read a partition.

@@ -226,6 +226,18 @@ fn the_encoding_of_busy_topics_stays_as_it_is() {
 }
 
 #[test]
+fn the_encoding_of_the_use_of_topics_stays_as_it_is() {
+    let (id, topic) = (ringlog_base::TopicId([7; 16]), "t".into());
+    let query = Query::Topics { after: Some(id) };
+    assert_eq!(query_in(request_frame(query.clone())), query);
+    let used =
+        TopicUse { id, topic, produced_bytes: 2, produced_records: 3, fetched_bytes: 4, size_bytes: 5 };
+    let (answer, counts) = (Answer::Topics(vec![used]), [2, 3, 4, 5].map(u64::to_be_bytes).concat());
+    let bytes = [&[0, 1, 0, 32, 2][..], &id.0, &[2, b't'], &counts, &[0, 0]].concat();
+    assert_eq!((answer.encode().0.to_vec(), answer.encode().decode()), (bytes, answer));
+}
+
+#[test]
 fn other_versions_and_kinds_are_unknown_and_new_fields_are_skipped() {
     // An encoded answer consists of the version, the kind, and tagged fields.
     let answer = |bytes: &'static [u8]| EncodedAnswer(Bytes::from_static(bytes)).decode();
