@@ -161,7 +161,7 @@ fn links(facts: &Facts, found: &[Finding]) -> Vec<Finding> {
     let finding = |((id, node), text): ((i32, i32), String)| {
         let finding = Kind::PeerUnreachable.warning(
             format!("{}.", capitalized(&text)),
-            format!("Both run, but replication between them stalls, so producers with acks=all may wait."),
+            "Both run, but replication between them stalls, so producers with acks=all may wait.".to_owned(),
             "Repair what the reason names, or look for a firewall or lost packets at both machines.",
         );
         Finding { brokers: vec![id, node], ..finding }
