@@ -78,7 +78,7 @@ pub enum Step {
     Stop(String),
 }
 
-/// The lag of a copy that had all records of its source at a time, in ms.
+/// The lag in ms of a copy that was complete at `at_ms`. A lag below `CURRENT_MS` counts as 0.
 #[must_use]
 pub fn lag_of_complete(at_ms: i64, now_ms: i64) -> i64 {
     Some(now_ms.saturating_sub(at_ms)).filter(|lag_ms| *lag_ms >= CURRENT_MS).unwrap_or(0)
@@ -185,7 +185,7 @@ impl PartitionCopy {
         self.has_all(log) && self.source_start(rules) == self.source_start && self.source_start <= log.start
     }
 
-    /// Like `confirm`, for a copy that was settled at that time.
+    /// Like `confirm`, for a copy that was settled at `at_ms`.
     pub fn confirm_complete(&mut self, at_ms: i64) {
         (self.complete_ms, self.goal) = (Some(at_ms), None);
     }

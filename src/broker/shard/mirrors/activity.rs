@@ -1,7 +1,7 @@
 //! Keeps the work of a copier independent of its quiet partitions.
 //!
 //! A partition is quiet while its copy is complete and the source has nothing new. It stays in its link's fetch session, but
-//! neither the link nor the metrics visit it. One time for each lane says until when all its quiet partitions are complete.
+//! neither the link nor the metrics visit it. Each lane keeps one timestamp, up to which all its quiet partitions are complete.
 
 use super::copier::Lane;
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
@@ -51,7 +51,7 @@ impl Activity {
         self.lanes.remove(&lane);
     }
 
-    /// Notes that the source had nothing new for the quiet partitions of a lane at a time.
+    /// Marks the quiet partitions of a lane as complete at `at_ms`.
     pub(super) fn confirm(&mut self, lane: Lane, at_ms: i64) {
         self.lane(lane).confirmed_ms = at_ms;
     }

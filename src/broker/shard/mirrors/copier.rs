@@ -432,9 +432,10 @@ impl Copier {
         self.judge(key, asked, |entry, log| entry.copy.take_range(start, end, log));
     }
 
-    /// Notes that the source had nothing new at a time for the partitions of a fetch, except the `answered` ones, which are
-    /// sorted. A source also leaves out partitions that are behind while their records aren't ready.
+    /// Marks the partitions that a response left out as complete at `at_ms`. `answered` must be sorted. A partition that is
+    /// behind isn't marked, because the source also leaves out partitions whose records aren't ready.
     pub(super) fn confirm(&self, lane: Lane, work: &Work, answered: &[TopicPartition], at_ms: i64) {
+        // An answered partition may have new records, so it must wake up before the lane's time advances.
         answered.iter().for_each(|key| _ = self.with(*key, |_| ()));
         self.activity.borrow_mut().confirm(lane, at_ms);
         for (key, asked) in

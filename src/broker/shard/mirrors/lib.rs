@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `source` | connections to a source, and the questions to it |
 //! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
-//! | `activity` | which of these partitions are quiet |
+//! | `activity` | tracks the quiet partitions, which fetches and metrics skip |
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
 //! | `standby` | another broker supervises while that broker can't reach the source |
 //! | `survey`, `hidden`, `groups`, `group_settings`, `share_groups`, `delivery` | one round of that work |

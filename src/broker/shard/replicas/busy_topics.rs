@@ -19,7 +19,7 @@ pub struct BusyTopics {
 
 struct Totals {
     topic: Str,
-    /// As in `Counters`.
+    /// Bytes produced, records produced, and bytes fetched.
     counts: Cell<[u64; 3]>,
 }
 
