@@ -119,6 +119,7 @@ fn a_fetch_session_notices_that_a_permission_is_gone() {
         partitions: vec![FetchPartition { fetch_offset: 9, ..Default::default() }],
         ..Default::default()
     }];
+    fixture.allow_only(const { &[topic(AclOperation::Read, "t")] });
     let first = fetch(&mut fixture, 0, 0, topics);
     assert_eq!(codes(&first), [0]);
     assert_eq!(codes(&fetch(&mut fixture, first.session_id, 1, vec![])), [] as [i16; 0], "nothing is new");
