@@ -1,7 +1,7 @@
 //! The partitions of one mirror that this shard leads. The copier finds their leaders at the source, and has one task
 //! fetch from each of these brokers (`link`).
 
-use super::activity::Activity;
+use super::entries::{Entries, Entry, Lane};
 use super::link::{Link, Work};
 use super::source::Source;
 use ringlog_admin::topology::Leader;
@@ -13,8 +13,7 @@ use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
 use ringlog_mirror::{
-    CopyRules, LaneLoads, LocalLog, PartitionCopy, Position, Problem, SourceView, Step, Wanted,
-    lag_of_complete,
+    CopyRules, LaneLoads, LocalLog, Position, Problem, SourceView, Step, Wanted, lag_of_complete,
 };
 use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_shard_context::LISTED_MAX;
@@ -41,46 +40,13 @@ const FAILURES_LOGGED: u32 = 8;
 /// A partition that waits for its uploads has a problem only after this time.
 const STALLED_MS: i64 = 30_000;
 
-/// One of the connections to a broker of the source. All partitions begin in the lane with index 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Lane {
-    pub(super) broker: i32,
-    pub(super) index: usize,
-}
-
-/// One partition that this shard leads.
-struct Entry {
-    name: Str,
-    leader_epoch: LeaderEpoch,
-    copy: PartitionCopy,
-    rules: CopyRules,
-    /// Whether the partition's phase lets it fetch, and it isn't stopped.
-    is_active: bool,
-    /// The reason in the metadata, if the partition is stopped.
-    stop: Option<Problem>,
-    /// Whether a task aborts its open transactions.
-    is_aborting: bool,
-    /// The partition at the source. `None` until it is looked up, which happens from `paused_until` on.
-    source: Option<Leader>,
-    lane: usize,
-    /// The lane in which the partition is quiet (`activity`). Every change must wake it first.
-    quiet_in: Option<Lane>,
-    paused_until: Duration,
-    /// The time of the last good answer.
-    answered_ms: i64,
-    /// The number of errors since the last good answer, and the last of them.
-    failures: u32,
-    problem: Option<Problem>,
-}
-
 pub(super) struct Copier {
     node: Rc<NodeContext>,
     logs: Rc<dyn MirrorLog>,
     name: Str,
     /// The source's settings and cluster ID, with which the tasks were started.
     source: (MirrorSource, String),
-    partitions: RefCell<SortedMap<TopicPartition, Entry>>,
-    activity: RefCell<Activity>,
+    entries: RefCell<Entries>,
     /// The partitions that had records in their last fetch, if that fetch was slow.
     busy: RefCell<SortedSet<TopicPartition>>,
     budget: RefCell<TokenBucket>,
@@ -100,15 +66,14 @@ impl Copier {
         logs: Rc<dyn MirrorLog>,
         room: AppendRoom,
     ) -> Rc<Self> {
-        let (partitions, activity, busy, lookup_due, is_ended) = Default::default();
+        let (entries, busy, lookup_due, is_ended) = Default::default();
         let (name, source) = (mirror.name.clone(), (mirror.source.clone(), mirror.source_cluster.clone()));
         let copier = Rc::new(Copier {
             node: node.clone(),
             logs,
             name,
             source,
-            partitions,
-            activity,
+            entries,
             busy,
             throttled_at: Cell::default(),
             budget: RefCell::new(TokenBucket::empty(Duration::from_secs(1))),
@@ -127,7 +92,7 @@ impl Copier {
     /// Ends the tasks. They append nothing more.
     pub(super) fn end(&self) {
         self.is_ended.set(true);
-        self.partitions.take();
+        self.entries.borrow_mut().take_all();
         self.lookup_due.notify();
     }
 
@@ -142,9 +107,8 @@ impl Copier {
     /// Takes over the partitions that this shard leads now, and drops the others.
     pub(super) fn reconcile(self: &Rc<Self>, cluster: &ClusterState) {
         self.must_reconcile.set(false);
-        let mut known = self.partitions.take();
-        known.iter_mut().for_each(|(key, entry)| self.wake(*key, entry));
-        let mut partitions = self.partitions.borrow_mut();
+        let mut entries = self.entries.borrow_mut();
+        let mut known = entries.take_all();
         for (topic, mirrored) in
             cluster.topics_of_mirror(&self.name).filter(|(_, it)| !it.phase.is_promoted())
         {
@@ -179,10 +143,9 @@ impl Copier {
                     entry.is_aborting = true;
                     self.node.world().spawn(self.clone().abort_transactions(key));
                 }
-                partitions.insert(key, entry);
+                entries.insert(key, entry);
             }
         }
-        self.activity.borrow_mut().set_partitions(partitions.keys().copied());
     }
 
     /// Aborts the source's open transactions, which no coordinator here knows. Consumers with `read_committed` would
@@ -203,18 +166,7 @@ impl Copier {
     }
 
     fn with<T>(&self, key: TopicPartition, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        let mut partitions = self.partitions.borrow_mut();
-        let entry = partitions.get_mut(&key)?;
-        self.wake(key, entry);
-        Some(change(entry))
-    }
-
-    fn wake(&self, key: TopicPartition, entry: &mut Entry) {
-        if let Some(lane) = entry.quiet_in.take() {
-            let mut activity = self.activity.borrow_mut();
-            entry.copy.confirm_complete(activity.confirmed_ms(lane));
-            activity.wake(lane, key);
-        }
+        self.entries.borrow_mut().get_mut(key).map(change)
     }
 
     /// Finds the source's leaders of the partitions that lack one, and starts their links.
@@ -223,26 +175,20 @@ impl Copier {
         while !self.is_ended.get() {
             let lacking =
                 |entry: &Entry| (entry.is_active && entry.source.is_none()).then_some(entry.paused_until);
-            let (now, due) = (world.mono(), self.partitions.borrow().values().filter_map(lacking).min());
+            let (now, due) = (world.mono(), self.entries.borrow().all().values().filter_map(lacking).min());
             match due {
                 None => self.lookup_due.notified().await,
                 Some(due) if due > now => drop(self.node.within(due - now, self.lookup_due.notified()).await),
                 Some(_) => {
                     let is_due = |entry: &Entry| lacking(entry).is_some_and(|due| due <= now);
-                    let keys: Vec<_> = self
-                        .partitions
-                        .borrow()
-                        .iter()
-                        .filter(|(_, it)| is_due(it))
-                        .map(|(key, _)| *key)
-                        .collect();
+                    let keys = self.entries.borrow().keys_where(&is_due);
                     let mut topics: Vec<_> = keys.iter().map(|key| key.topic).collect();
                     topics.dedup();
                     let view = source.view_of(&topics).await;
                     for key in keys {
                         let Some(broker) = self.route(key, view.as_ref()) else { continue };
                         let lane = Lane { broker, index: 0 };
-                        if self.activity.borrow_mut().join(lane, key) {
+                        if self.entries.borrow_mut().join(lane, key) {
                             Link::start(self.clone(), source.fork(), lane, room.clone());
                         }
                     }
@@ -297,33 +243,30 @@ impl Copier {
 
     /// Pauses all partitions of a link that has failed.
     pub(super) fn fail_link(&self, lane: Lane, problem: &Problem) {
-        let keys: Vec<_> =
-            self.partitions.borrow().iter().filter(|(_, it)| it.is_in(lane)).map(|(key, _)| *key).collect();
+        let keys = self.entries.borrow().keys_where(&|it| it.is_in(lane));
         keys.into_iter().for_each(|key| self.fail(key, problem.clone()));
     }
 
     /// Notes which partitions of a lane are `busy`, and moves some of them to other lanes. Returns the lanes that
     /// need a link.
     pub(super) fn spread(&self, lane: Lane, busy: &SortedSet<TopicPartition>) -> Vec<Lane> {
-        let (mut partitions, mut all_busy) = (self.partitions.borrow_mut(), self.busy.borrow_mut());
-        all_busy.retain(|key| partitions.get(key).is_some_and(|it| it.source.is_some() && !it.is_in(lane)));
+        let (mut entries, mut all_busy) = (self.entries.borrow_mut(), self.busy.borrow_mut());
+        all_busy
+            .retain(|key| entries.all().get(key).is_some_and(|it| it.source.is_some() && !it.is_in(lane)));
         if busy.is_empty() {
             return Vec::new();
         }
         all_busy.extend(busy);
         let (mut loads, mut new) = (LaneLoads::new(self.node.shards()), Vec::new());
-        for (key, entry) in partitions.iter().filter(|(_, it)| it.is_in(Lane { index: it.lane, ..lane })) {
+        for (key, entry) in entries.all().iter().filter(|(_, it)| it.is_in(Lane { index: it.lane, ..lane })) {
             loads.add(entry.lane, all_busy.contains(key));
         }
-        for key in busy {
-            if let Some(entry) = partitions.get_mut(key).filter(|it| it.is_in(lane))
+        for &key in busy {
+            if entries.all().get(&key).is_some_and(|it| it.is_in(lane))
                 && let Some(index) = loads.relieve(lane.index)
             {
-                self.wake(*key, entry);
-                entry.lane = index;
-                new.extend(
-                    Some(Lane { index, ..lane }).filter(|to| self.activity.borrow_mut().join(*to, *key)),
-                );
+                entries.get_mut(key).expect("the entry was just found").lane = index;
+                new.extend(Some(Lane { index, ..lane }).filter(|to| entries.join(*to, key)));
             }
         }
         new
@@ -331,10 +274,8 @@ impl Copier {
 
     /// Lets the partitions of a lane return to the first lane of their leaders.
     pub(super) fn dissolve(&self, lane: Lane) {
-        for (key, entry) in self.partitions.borrow_mut().iter_mut().filter(|(_, it)| it.is_in(lane)) {
-            self.wake(*key, entry);
-            entry.source = None;
-        }
+        let keys = self.entries.borrow().keys_where(&|it| it.is_in(lane));
+        keys.into_iter().for_each(|key| _ = self.with(key, |entry| entry.source = None));
         self.lookup_due.notify();
     }
 
@@ -359,12 +300,12 @@ impl Copier {
             return false;
         }
         let Work { wanted, awake, changed, has_waiting } = work;
-        awake.extend(self.activity.borrow_mut().take_arrivals(lane));
-        let (partitions, mut starts) = (self.partitions.borrow(), Vec::new());
+        awake.extend(self.entries.borrow_mut().take_arrivals(lane));
+        let (entries, mut starts) = (self.entries.borrow(), Vec::new());
         *has_waiting = false;
         awake.retain(|&key| {
-            let entry = partitions.get(&key).filter(|it| it.is_in(lane));
-            if entry.is_some_and(|it| it.quiet_in.is_some()) {
+            let entry = entries.all().get(&key).filter(|it| it.is_in(lane));
+            if entry.is_some_and(Entry::is_quiet) {
                 return false;
             }
             changed.insert(key);
@@ -378,11 +319,11 @@ impl Copier {
             }
             entry.is_some()
         });
-        drop(partitions);
+        drop(entries);
         starts.into_iter().for_each(|(key, start)| self.logs.move_start(key, start));
         let is_needed = *has_waiting || !wanted.is_empty();
         if !is_needed {
-            self.activity.borrow_mut().end_lane(lane);
+            self.entries.borrow_mut().end_lane(lane);
         }
         is_needed
     }
@@ -437,22 +378,21 @@ impl Copier {
     pub(super) fn confirm(&self, lane: Lane, work: &Work, answered: &[TopicPartition], at_ms: i64) {
         // An answered partition may have new records, so it must wake up before the lane's time advances.
         answered.iter().for_each(|key| _ = self.with(*key, |_| ()));
-        self.activity.borrow_mut().confirm(lane, at_ms);
+        self.entries.borrow_mut().confirm(lane, at_ms);
         for (key, asked) in
             work.awake_wanted().filter(|(key, it)| !it.is_behind && answered.binary_search(key).is_err())
         {
             let Some(log) = self.logs.led(key) else { continue };
-            self.with(key, |entry| {
+            let is_quiet = self.with(key, |entry| {
                 entry.copy.confirm(&log, at_ms);
-                if entry.is_in(lane)
+                entry.is_in(lane)
                     && entry.problem.is_none()
                     && entry.copy.is_settled(&log, entry.rules)
                     && self.next_fetch(key, entry).is_some_and(|(next, _)| next == *asked)
-                {
-                    entry.quiet_in = Some(lane);
-                    self.activity.borrow_mut().set_quiet(lane, key);
-                }
             });
+            if is_quiet == Some(true) {
+                self.entries.borrow_mut().set_quiet(lane, key);
+            }
         }
     }
 
@@ -514,7 +454,7 @@ impl Copier {
     }
 
     pub(super) fn links(&self) -> usize {
-        self.activity.borrow().lanes()
+        self.entries.borrow().lanes()
     }
 
     /// The partitions that have stopped or keep failing, by reason, and the lag of those that fetch.
@@ -522,7 +462,8 @@ impl Copier {
         let (mut faults, mut records) = (SortedMap::<_, PartitionNames>::new(), 0);
         let mut lag_ms = self.quiet_lag_ms().unsigned_abs();
         for report in self.awake_reports() {
-            let entry = &self.partitions.borrow()[&report.partition];
+            let entries = self.entries.borrow();
+            let entry = &entries.all()[&report.partition];
             if let Some(Problem { is_stop, text }) = report.problem.clone()
                 && (entry.stop.is_some() || entry.failures >= FAILURES_LOGGED)
             {
@@ -554,32 +495,36 @@ impl Copier {
 
     /// The largest `PartitionReport::lag_ms` of the quiet partitions. They have no problem and lack no record.
     pub(super) fn quiet_lag_ms(&self) -> i64 {
-        let oldest_ms = self.activity.borrow().oldest_confirmed_ms();
+        let oldest_ms = self.entries.borrow().oldest_confirmed_ms();
         oldest_ms.map_or(0, |at_ms| lag_of_complete(at_ms, self.node.world().wall_ms()))
     }
 
     pub(super) fn awake_reports(&self) -> Vec<PartitionReport> {
-        let (partitions, activity) = (self.partitions.borrow(), self.activity.borrow());
-        self.report(&mut activity.awake().iter().filter_map(|key| partitions.get_key_value(key)))
+        self.report(&mut self.entries.borrow().awake(), &mut Vec::new())
     }
 
     /// Reports on all partitions. A quiet partition whose log has changed, for example by a repair, wakes up here.
     pub(super) fn reports(&self) -> Vec<PartitionReport> {
-        for (key, entry) in self.partitions.borrow_mut().iter_mut() {
-            let Some(lane) = entry.quiet_in else { continue };
-            entry.copy.confirm_complete(self.activity.borrow().confirmed_ms(lane));
-            if self.logs.led(*key).is_none_or(|log| !entry.copy.is_settled(&log, entry.rules)) {
-                self.wake(*key, entry);
-            }
-        }
-        self.report(&mut self.partitions.borrow().iter())
+        let (mut entries, mut changed) = (self.entries.borrow_mut(), Vec::new());
+        entries.update_quiet();
+        let reports = self.report(&mut entries.all().iter(), &mut changed);
+        changed.into_iter().for_each(|key| _ = entries.get_mut(key));
+        reports
     }
 
-    fn report(&self, entries: &mut dyn Iterator<Item = (&TopicPartition, &Entry)>) -> Vec<PartitionReport> {
+    /// Adds the quiet partitions whose logs have changed to `changed`.
+    fn report(
+        &self,
+        entries: &mut dyn Iterator<Item = (&TopicPartition, &Entry)>,
+        changed: &mut Vec<TopicPartition>,
+    ) -> Vec<PartitionReport> {
         let now_ms = self.node.world().wall_ms();
         let report = |(&partition, entry): (&TopicPartition, &Entry)| {
-            let (log, copy) =
-                (self.logs.led(partition).filter(|log| log.leader_epoch == entry.leader_epoch)?, &entry.copy);
+            let (log, copy) = (self.logs.led(partition), &entry.copy);
+            if entry.is_quiet() && log.as_ref().is_none_or(|log| !copy.is_settled(log, entry.rules)) {
+                changed.push(partition);
+            }
+            let log = log.filter(|log| log.leader_epoch == entry.leader_epoch)?;
             let open = self.logs.open_transactions(partition, TRANSACTIONS_MAX);
             let is_stalled = now_ms.saturating_sub(entry.answered_ms) > STALLED_MS;
             let waiting = (is_stalled && self.awaits_uploads(partition, entry, &log))
@@ -600,38 +545,5 @@ impl Copier {
         // A leader that gets no metadata stops serving, and has no report then.
         let note_missing = |report: &Option<_>| self.must_reconcile.update(|must| must || report.is_none());
         entries.map(report).inspect(note_missing).flatten().collect()
-    }
-}
-
-impl Entry {
-    fn new(name: &Str, leader_epoch: LeaderEpoch, newest_ms: i64) -> Self {
-        Entry {
-            name: name.clone(),
-            leader_epoch,
-            copy: PartitionCopy::new(newest_ms),
-            rules: CopyRules::default(),
-            is_active: false,
-            stop: None,
-            is_aborting: false,
-            source: None,
-            lane: 0,
-            quiet_in: None,
-            paused_until: Duration::ZERO,
-            answered_ms: 0,
-            failures: 0,
-            problem: None,
-        }
-    }
-
-    fn set_active(&mut self, is_active: bool) {
-        if std::mem::replace(&mut self.is_active, is_active) && !is_active {
-            (self.source, self.paused_until, self.failures, self.problem) = (None, Duration::ZERO, 0, None);
-        }
-    }
-
-    fn is_in(&self, lane: Lane) -> bool {
-        self.is_active
-            && self.lane == lane.index
-            && self.source.is_some_and(|source| source.id == lane.broker)
     }
 }

@@ -16,12 +16,12 @@
 //!
 //! All that must survive a crash is in the metadata or in the logs. The tasks here can end and begin again at any time.
 
-mod activity;
 mod admin;
 mod calls;
 mod copier;
 mod delivery;
 mod divergence;
+mod entries;
 mod group_settings;
 mod groups;
 mod hidden;

@@ -1,6 +1,7 @@
 //! The task that fetches the partitions of one shard from one broker of the source, as a consumer does.
 
-use super::copier::{Copier, Lane};
+use super::copier::Copier;
+use super::entries::Lane;
 use super::source::{Source, problem_of};
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{Place, api};

@@ -58,6 +58,8 @@ struct Earlier {
     hidden: HiddenTopics,
     log_ends: SourceEnds,
     holdback: Holdback,
+    /// The leaders' reports, until the round has been assessed.
+    reports: Option<Reports>,
 }
 
 pub(super) struct Supervisor {
@@ -210,7 +212,10 @@ impl Supervisor {
             {
                 findings.extend(vec![standby::request(self.node.id())]);
             }
-            self.report(findings, &calls::gather(&self.node, &self.mirror.name).await.0);
+            match earlier.reports.take() {
+                Some(reports) => self.report(findings, &reports),
+                None => self.report(findings, &calls::gather(&self.node, &self.mirror.name).await.0),
+            }
             // A round that has waited for a broker that is down says nothing about the size of the source.
             let took = if is_complete { world.mono().saturating_sub(began) } else { Duration::ZERO };
             self.node.within((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX), self.until(|| false)).await;
@@ -299,6 +304,7 @@ impl Supervisor {
         promoted.retain(|id| !self.node.view().read().topic_by_id(*id).is_some_and(is_copied_back));
         let ends = source.ends_of(&view, &promoted).await;
         promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
+        earlier.reports = Some(reports);
         Ok(evidence)
     }
 
