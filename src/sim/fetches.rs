@@ -2,17 +2,22 @@
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
-use super::client::{FETCH, INCREMENTAL_ALTER_CONFIGS, PRODUCE};
+use super::client::{Client, DELETE_RECORDS, FETCH, INCREMENTAL_ALTER_CONFIGS, PRODUCE};
 use super::exec::Exec;
 use super::fetch_check::next_offset;
 use super::producer::request;
 use super::workload::{SimRun, fetch_request, topic_name};
+use futures_lite::future::zip;
 use ringlog_base::{ErrorCode, join_all};
 use ringlog_conf::{ConfigLayers, ValueSource};
+use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use ringlog_wire::generated::{
-    FetchResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ProduceResponse,
+    DeleteRecordsRequest, DeleteRecordsResponse, FetchRequest, FetchResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, ProduceResponse,
 };
 use std::cell::Cell;
 use std::time::Duration;
@@ -44,6 +49,101 @@ fn a_fetch_learns_of_a_topic_that_is_deleted_while_another_is_read_from_the_disk
         let answer: FetchResponse = client.answer(FETCH).await.unwrap();
         let errors: Vec<_> = answer.responses.iter().map(|topic| topic.partitions[0].error_code).collect();
         assert_eq!(errors, [0, ErrorCode::UnknownTopicOrPartition.code()]);
+    });
+}
+
+/// A consumer with a fetch session for all partitions of the first topic.
+struct SessionConsumer {
+    client: Client,
+    next: FetchRequest,
+    positions: Vec<i64>,
+}
+
+impl SessionConsumer {
+    async fn new(run: &SimRun, partitions: usize) -> Self {
+        let (client, next) = (
+            run.client().await,
+            FetchRequest { session_epoch: 0, min_bytes: 1, max_bytes: 1 << 20, ..Default::default() },
+        );
+        let mut consumer = SessionConsumer { client, next, positions: vec![0; partitions] };
+        (0..partitions).for_each(|index| consumer.name(run, index));
+        consumer
+    }
+
+    fn name(&mut self, run: &SimRun, index: usize) {
+        let partition = index.try_into().unwrap();
+        self.next
+            .topics
+            .extend(fetch_request(&run.exec, &topic_name(0), partition, self.positions[index]).topics);
+    }
+
+    async fn fetch(&mut self, run: &SimRun, max_wait_ms: i32) -> Vec<PartitionData> {
+        self.next.max_wait_ms = max_wait_ms;
+        let response: FetchResponse =
+            self.client.call(FETCH, &self.next).await.expect("a change ends the wait");
+        assert_eq!((response.error_code, response.session_id == 0), (0, false));
+        (self.next.session_id, self.next.topics) = (response.session_id, Vec::new());
+        self.next.session_epoch += 1;
+        let all = Vec::from_iter(response.responses.into_iter().flat_map(|topic| topic.partitions));
+        for (index, next) in all.iter().filter_map(|it| Some((it.partition_index, next_offset(it)?))) {
+            let index = usize::try_from(index).unwrap();
+            self.positions[index] = next;
+            self.name(run, index);
+        }
+        all
+    }
+
+    /// Fetches until the session leaves out all partitions.
+    async fn settle(&mut self, run: &SimRun) {
+        for _ in 0..3 {
+            self.fetch(run, 1).await;
+        }
+    }
+}
+
+/// The fetches may wait beyond the client's timeout, so the test fails if a session misses a change of a quiet partition.
+#[test]
+fn a_session_notices_every_change_of_a_quiet_partition() {
+    const PARTITIONS: usize = 6;
+    const RECORDS: i64 = 60;
+    Seeds::new(12, 300).run(|seed| {
+        let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
+        let batch = BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(b"x")).build();
+        let produce = async {
+            let client = run.client().await;
+            for nth in 0..RECORDS {
+                let partition =
+                    if nth == 0 { 0 } else { run.exec.below(PARTITIONS as u64).try_into().unwrap() };
+                client.call::<ProduceResponse>(PRODUCE, &request((0, partition), &batch, -1)).await.unwrap();
+                run.exec.sleep(run.exec.micros(0, 3000)).await;
+            }
+        };
+        let consume = async |_| {
+            let mut consumer = SessionConsumer::new(&run, PARTITIONS).await;
+            while consumer.positions.iter().sum::<i64>() < RECORDS {
+                consumer.fetch(&run, [0, 1, i32::MAX][usize::try_from(run.exec.below(3)).unwrap()]).await;
+            }
+            consumer
+        };
+        run.run_to_end(async {
+            run.node.start().await;
+            create_with(&run, &topic_name(0), PARTITIONS.try_into().unwrap(), &[]).await;
+            let mut consumer = zip(produce, join_all((0..3).map(&consume))).await.1.remove(0);
+            consumer.settle(&run).await;
+            let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
+            let topics = vec![DeleteRecordsTopic { name: topic_name(0).into(), partitions }];
+            let deletion = DeleteRecordsRequest { topics, timeout_ms: 10_000 };
+            run.client().await.call::<DeleteRecordsResponse>(DELETE_RECORDS, &deletion).await.unwrap();
+            let starts = consumer.fetch(&run, 100).await.into_iter().map(|it| it.log_start_offset);
+            assert_eq!(Vec::from_iter(starts), [1]);
+            consumer.settle(&run).await;
+            let deletion = async {
+                run.exec.sleep(Duration::from_millis(100)).await;
+                delete_topic(&run, &topic_name(0)).await;
+            };
+            let (answered, ()) = zip(consumer.fetch(&run, i32::MAX), deletion).await;
+            assert_eq!(answered[0].error_code, ErrorCode::UnknownTopicOrPartition.code());
+        });
     });
 }
 

@@ -60,7 +60,9 @@ fn may_wait(message: &ShardMessage) -> bool {
         ShardMessage::Requests(_)
         | ShardMessage::InterBroker(_)
         | ShardMessage::Shares(_)
-        | ShardMessage::Partitions(ToPartitions::Calls(_) | ToPartitions::Verified { .. })
+        | ShardMessage::Partitions(
+            ToPartitions::Calls(_) | ToPartitions::Watch { .. } | ToPartitions::Verified { .. },
+        )
         | ShardMessage::Coordinators(
             ToCoordinators::GroupCalls(_) | ToCoordinators::TxnCalls(_) | ToCoordinators::ShareCalls(_),
         )

@@ -4,16 +4,26 @@
 //! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 84 to 86. Each shard has its own cache. A session
 //! is used only by the connection that created it, and so by one shard. On another shard the session is unknown (error
 //! 70), and the client starts a new session.
+//!
+//! A partition that the client has read to its end becomes *quiet*: fetches leave it out until the shard that owns it
+//! reports a change, the client names it, or the metadata changes. A fetch therefore costs nothing for quiet partitions.
 
 use ringlog_base::limits::FETCH_SESSIONS_PER_SHARD_MAX;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, TopicId};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, TopicId, TopicPartition,
+};
+use ringlog_replica::call::{QuietPartition, ReadOp};
 use ringlog_wire::Str;
+use std::time::Duration;
 
 /// A session that is idle for this long may be evicted (Kafka: 2 minutes).
 const EVICTABLE_AFTER_MS: i64 = 120_000;
 
+/// The longest wait of an incremental fetch. If its session were evicted meanwhile, no quiet partition could wake it.
+pub(super) const INCREMENTAL_WAIT_MAX: Duration = Duration::from_millis(EVICTABLE_AFTER_MS as u64 / 2);
+
 /// Approximate memory that a session takes for each partition, without the topic's name.
-const ENTRY_BYTES: usize = 220;
+const ENTRY_BYTES: usize = 300;
 
 /// A topic as the request names it: by ID from version 13 on, by name before.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +43,21 @@ pub struct PartitionFetch {
     /// Epoch of the last record that the client has.
     pub last_fetched_epoch: LeaderEpoch,
     pub max_bytes: usize,
+}
+
+impl PartitionFetch {
+    pub(super) fn op(self, read_committed: bool) -> ReadOp {
+        let PartitionFetch { current_leader_epoch, offset, last_fetched_epoch, max_bytes } = self;
+        ReadOp {
+            current_leader_epoch,
+            offset,
+            last_fetched_epoch,
+            max_bytes,
+            first_whole: false,
+            read_committed,
+            follower: None,
+        }
+    }
 }
 
 /// The state of a partition in the last response that included the partition.
@@ -57,11 +82,23 @@ struct FetchSession {
     epoch: i32,
     by_id: bool,
     used_ms: i64,
-    entries: SortedMap<SessionPartitionKey, SessionPartition>,
+    /// The partitions that a fetch reads.
+    active: SortedMap<SessionPartitionKey, SessionPartition>,
+    quiet: SortedMap<SessionPartitionKey, (SessionPartition, TopicPartition)>,
+    /// `SessionRequest::metadata_offset` of the last request.
+    metadata_offset: u64,
+    /// The last two requests have seen the same metadata. Otherwise the next request would probably wake all
+    /// partitions again, so no partition becomes quiet.
+    is_settled: bool,
+    /// A quiet partition has changed since the active partitions were listed.
+    is_woken: bool,
     /// Memory that the entries take.
     bytes: usize,
     next_rank: u64,
 }
+
+/// The quiet partitions of all sessions, by partition and session ID.
+type QuietIndex = SortedMap<(TopicPartition, i32), SessionPartitionKey>;
 
 /// A fetch request's session fields and partitions.
 #[derive(Clone, Debug)]
@@ -71,6 +108,8 @@ pub struct SessionRequest {
     /// Epoch 0 creates a session. Epoch -1 closes the session `session_id`, and asks for a response without a session.
     pub session_epoch: i32,
     pub by_id: bool,
+    /// Identifies the metadata that the request sees. Other metadata may change permissions and preferred replicas.
+    pub metadata_offset: u64,
     /// Requested partitions, in the order of the request.
     pub partitions: Vec<(SessionPartitionKey, PartitionFetch)>,
     /// Partitions to remove from the session.
@@ -91,6 +130,9 @@ pub struct SessionFetch {
 #[derive(Debug)]
 pub struct FetchSessions {
     sessions: SortedMap<i32, FetchSession>,
+    quiet: QuietIndex,
+    /// The partitions that have become quiet, and that their shards don't watch yet.
+    unwatched: Vec<QuietPartition>,
     /// Memory that the entries of all sessions take.
     bytes: usize,
     /// The memory limit of the cache. A client whose partitions don't fit gets no session, and sends full fetches.
@@ -105,7 +147,8 @@ fn next_epoch(epoch: i32) -> i32 {
 impl FetchSessions {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        FetchSessions { sessions: SortedMap::new(), bytes: 0, bytes_max }
+        let (sessions, quiet, unwatched) = Default::default();
+        FetchSessions { sessions, quiet, unwatched, bytes: 0, bytes_max }
     }
 
     #[must_use]
@@ -153,7 +196,11 @@ impl FetchSessions {
             epoch: 1,
             by_id: request.by_id,
             used_ms: now_ms,
-            entries: SortedMap::new(),
+            active: SortedMap::new(),
+            quiet: SortedMap::new(),
+            metadata_offset: request.metadata_offset,
+            is_settled: false,
+            is_woken: false,
             bytes: 0,
             next_rank: 0,
         };
@@ -171,9 +218,12 @@ impl FetchSessions {
     }
 
     pub(super) fn remove(&mut self, id: i32) -> bool {
-        let session = self.sessions.remove(&id);
-        self.bytes -= session.as_ref().map_or(0, |session| session.bytes);
-        session.is_some()
+        let Some(session) = self.sessions.remove(&id) else { return false };
+        self.bytes -= session.bytes;
+        for (_, partition) in session.quiet.values() {
+            self.quiet.remove(&(*partition, id));
+        }
+        true
     }
 
     /// Drops the session that has been idle the longest, if it has been idle for `EVICTABLE_AFTER_MS`.
@@ -187,7 +237,8 @@ impl FetchSessions {
     }
 
     fn resume(&mut self, request: SessionRequest, now_ms: i64) -> Result<SessionFetch, ErrorCode> {
-        let session = self.sessions.get_mut(&request.session_id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        let id = request.session_id;
+        let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if session.epoch != request.session_epoch {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
         }
@@ -196,33 +247,37 @@ impl FetchSessions {
         }
         session.epoch = next_epoch(session.epoch);
         session.used_ms = now_ms;
+        let earlier_metadata = std::mem::replace(&mut session.metadata_offset, request.metadata_offset);
+        session.is_settled = earlier_metadata == request.metadata_offset;
+        if !session.is_settled {
+            for (key, (entry, partition)) in std::mem::take(&mut session.quiet) {
+                self.quiet.remove(&(partition, id));
+                session.active.insert(key, entry);
+            }
+        }
         self.bytes -= session.bytes;
         for key in &request.forgotten {
+            session.activate(id, key, &mut self.quiet);
             session.forget(key);
         }
         for (key, fetch) in request.partitions {
+            session.activate(id, &key, &mut self.quiet);
             session.set_partition(detach(&key), fetch);
         }
         self.bytes += session.bytes;
         if self.bytes > self.bytes_max {
             // The session has outgrown the memory limit. The client starts over, and gets a new session if there is
             // room by then.
-            self.remove(request.session_id);
+            self.remove(id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
-        let mut partitions: Vec<_> =
-            session.entries.iter().map(|(key, e)| (e.rank, key.clone(), e.fetch)).collect();
-        partitions.order_by_key(|(rank, ..)| *rank);
-        let partitions = partitions.into_iter().map(|(_, key, fetch)| (key, fetch)).collect();
-        Ok(SessionFetch { session_id: request.session_id, is_full_fetch: false, partitions })
+        Ok(SessionFetch { session_id: id, is_full_fetch: false, partitions: session.list() })
     }
 
     /// Whether the last response with a partition has told the client that its position is the partition's end.
     pub(super) fn seems_caught_up(&self, session_id: i32, key: &SessionPartitionKey) -> bool {
-        let entry = self.sessions.get(&session_id).and_then(|session| session.entries.get(key));
-        entry.is_some_and(|it| {
-            it.last_sent.is_some_and(|sent| !sent.failed && sent.high_watermark <= it.fetch.offset)
-        })
+        let entry = self.sessions.get(&session_id).and_then(|session| session.active.get(key));
+        entry.and_then(SessionPartition::end).is_some()
     }
 
     /// Records the state of a partition that the response is about to report. Returns whether an incremental response
@@ -236,7 +291,7 @@ impl FetchSessions {
     ) -> bool {
         let Some(session) = self.sessions.get_mut(&session_id) else { return true };
         let rank = session.next_rank;
-        let Some(entry) = session.entries.get_mut(key) else { return true };
+        let Some(entry) = session.active.get_mut(key) else { return true };
         let changed = entry.last_sent != Some(last_sent);
         entry.last_sent = Some(last_sent);
         if with_records {
@@ -247,11 +302,87 @@ impl FetchSessions {
         // row 86).
         changed || with_records || last_sent.failed
     }
+
+    /// Lets a partition become quiet if the client has all of its records. The last read must have found no change.
+    pub(super) fn rest(&mut self, session_id: i32, key: &SessionPartitionKey, partition: TopicPartition) {
+        let Some(session) = self.sessions.get_mut(&session_id).filter(|it| it.is_settled) else { return };
+        let Some(LastSent { high_watermark, log_start_offset, .. }) =
+            session.active.get(key).and_then(SessionPartition::end)
+        else {
+            return;
+        };
+        let (key, entry) = session.active.remove_entry(key).expect("the entry was just found");
+        let op = entry.fetch.op(false);
+        self.unwatched.push(QuietPartition { partition, op, high_watermark, log_start_offset });
+        self.quiet.insert((partition, session_id), key.clone());
+        session.quiet.insert(key, (entry, partition));
+    }
+
+    /// The partitions that have become quiet since the last call. The caller must have their changes passed to `wake`.
+    pub fn take_unwatched(&mut self) -> Vec<QuietPartition> {
+        std::mem::take(&mut self.unwatched)
+    }
+
+    /// Makes changed partitions active in all sessions. Returns the sessions whose fetches lack a partition now, except
+    /// for the sessions that an earlier call has returned for the same fetch.
+    pub fn wake(&mut self, partitions: &[TopicPartition]) -> Vec<i32> {
+        let mut woken = Vec::new();
+        for &partition in partitions {
+            let of_partition = (partition, i32::MIN)..=(partition, i32::MAX);
+            for ((_, id), key) in self.quiet.extract_if(of_partition, |_, _| true) {
+                let session = self.sessions.get_mut(&id).expect("the index has only existing sessions");
+                session.active.extend(session.quiet.remove(&key).map(|(entry, _)| (key, entry)));
+                if !std::mem::replace(&mut session.is_woken, true) {
+                    woken.push(id);
+                }
+            }
+        }
+        woken
+    }
+
+    /// The active partitions, in the order in which they are served. `None` if the session has ended.
+    pub(super) fn list(&mut self, session_id: i32) -> Option<Vec<(SessionPartitionKey, PartitionFetch)>> {
+        self.sessions.get_mut(&session_id).map(FetchSession::list)
+    }
+
+    /// Whether a quiet partition has changed since the last `list`.
+    #[must_use]
+    pub fn is_woken(&self, session_id: i32) -> bool {
+        self.sessions.get(&session_id).is_some_and(|it| it.is_woken)
+    }
+
+    /// The client's positions in the quiet partitions of a session.
+    pub fn quiet_offsets(&self, session_id: i32) -> impl Iterator<Item = (TopicPartition, Offset)> {
+        let quiet = self.sessions.get(&session_id).into_iter().flat_map(|it| it.quiet.values());
+        quiet.map(|(entry, partition)| (*partition, entry.fetch.offset))
+    }
+}
+
+impl SessionPartition {
+    /// What the client was told last, if it was told that its position is the partition's end.
+    fn end(&self) -> Option<LastSent> {
+        self.last_sent.filter(|sent| !sent.failed && sent.high_watermark <= self.fetch.offset)
+    }
 }
 
 impl FetchSession {
+    fn list(&mut self) -> Vec<(SessionPartitionKey, PartitionFetch)> {
+        self.is_woken = false;
+        let mut partitions: Vec<_> =
+            self.active.iter().map(|(key, it)| (it.rank, key.clone(), it.fetch)).collect();
+        partitions.order_by_key(|(rank, ..)| *rank);
+        partitions.into_iter().map(|(_, key, fetch)| (key, fetch)).collect()
+    }
+
+    fn activate(&mut self, id: i32, key: &SessionPartitionKey, index: &mut QuietIndex) {
+        if let Some((key, (entry, partition))) = self.quiet.remove_entry(key) {
+            index.remove(&(partition, id));
+            self.active.insert(key, entry);
+        }
+    }
+
     fn forget(&mut self, key: &SessionPartitionKey) {
-        if self.entries.remove(key).is_some() {
+        if self.active.remove(key).is_some() {
             self.bytes -= entry_bytes(key);
         }
     }
@@ -259,7 +390,7 @@ impl FetchSession {
     fn set_partition(&mut self, key: SessionPartitionKey, fetch: PartitionFetch) {
         let rank = self.next_rank;
         let bytes = entry_bytes(&key);
-        let entry = self.entries.entry(key).or_insert_with(|| {
+        let entry = self.active.entry(key).or_insert_with(|| {
             self.bytes += bytes;
             SessionPartition { fetch, last_sent: None, rank }
         });
@@ -307,7 +438,14 @@ mod tests {
 
     fn request(session_id: i32, session_epoch: i32, names: &[&str]) -> SessionRequest {
         let partitions = names.iter().map(|name| (key(name), partition_fetch(5))).collect();
-        SessionRequest { session_id, session_epoch, by_id: false, partitions, forgotten: vec![] }
+        SessionRequest {
+            session_id,
+            session_epoch,
+            by_id: false,
+            metadata_offset: 1,
+            partitions,
+            forgotten: vec![],
+        }
     }
 
     fn begin(sessions: &mut FetchSessions, request: SessionRequest) -> Result<SessionFetch, ErrorCode> {
@@ -366,6 +504,40 @@ mod tests {
             .map(|(key, _)| key)
             .collect();
         assert_eq!(order, [key("b"), key("a")]);
+    }
+
+    /// A session with the quiet partition "a", and with "b", whose records the client hasn't read. Its next epoch is 2.
+    fn with_quiet_partition() -> (FetchSessions, TopicPartition) {
+        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let place = |index| TopicPartition { topic: TopicId::ZERO, partition: PartitionIndex(index) };
+        begin(&mut sessions, request(0, 0, &["a", "b"])).unwrap();
+        begin(&mut sessions, request(7, 1, &[])).unwrap();
+        for (name, index, high_watermark) in [("a", 0, 5), ("b", 1, 6)] {
+            sessions.record_sent(7, &key(name), LastSent { high_watermark, ..SENT }, false);
+            sessions.rest(7, &key(name), place(index));
+        }
+        assert_eq!(Vec::from_iter(sessions.take_unwatched().iter().map(|it| it.partition)), [place(0)]);
+        (sessions, place(0))
+    }
+
+    #[test]
+    fn a_quiet_partition_is_read_again_only_after_a_change() {
+        let read = |change: fn(&mut FetchSessions, TopicPartition) -> SessionRequest| {
+            let (mut sessions, partition) = with_quiet_partition();
+            let request = change(&mut sessions, partition);
+            let count = begin(&mut sessions, request).unwrap().partitions.len();
+            (count, sessions.quiet.len())
+        };
+        assert_eq!(read(|_, _| request(7, 2, &[])), (1, 1));
+        assert_eq!(read(|_, _| request(7, 2, &["a"])), (2, 0));
+        assert_eq!(read(|_, _| SessionRequest { metadata_offset: 2, ..request(7, 2, &[]) }), (2, 0));
+        assert_eq!(read(|_, _| SessionRequest { forgotten: vec![key("a")], ..request(7, 2, &[]) }), (1, 0));
+        assert_eq!(read(|_, _| request(7, -1, &[])), (0, 0));
+        let woken = read(|sessions, partition| {
+            assert_eq!(sessions.wake(&[partition, partition]), [7]);
+            request(7, 2, &[])
+        });
+        assert_eq!(woken, (2, 0));
     }
 
     #[test]

@@ -14,14 +14,15 @@
 //!   clients take for a gap (`docs/adr/0058-not-yet.md`).
 //! - A gap that no batch follows is answered with a batch without records.
 //! - Negative limits count as 0.
-//! - A fetch waits for `connections.max.idle.ms` at most.
+//! - A fetch waits for `connections.max.idle.ms` at most, and an incremental fetch for a minute.
 //! - If a topic of a session is deleted, a client that named it by ID gets error 100.
 //! - A partition that is named twice is answered twice, except in a very large request.
 
 use super::fetch_session::{
-    LastSent, PartitionFetch, SessionFetch, SessionPartitionKey, SessionRequest, TopicIdOrName,
+    INCREMENTAL_WAIT_MAX, LastSent, PartitionFetch, SessionFetch, SessionPartitionKey, SessionRequest,
+    TopicIdOrName,
 };
-use super::{Api, Context, FetchPlan, Plan, resolve, steps};
+use super::{Api, Context, FetchOutcome, FetchPlan, Plan, resolve, steps};
 use ringlog_base::limits::COPIED_FRAME_BYTES_MAX;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, SortedSet, TopicId, TopicPartition,
@@ -34,6 +35,7 @@ use ringlog_wire::generated::fetch_response::{
 };
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Records, Str};
+use std::time::Duration;
 
 pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, max: 18, plan };
 
@@ -58,7 +60,7 @@ pub(super) const PARTITIONS_AT_ONCE_MAX: usize = 16 * 1024;
 enum PendingFetch {
     Failed(ErrorCode),
     /// With the offset that the client asks for.
-    Read(usize, Offset),
+    Read(usize, TopicPartition, Offset),
     /// The consumer should read from this node. The read returns no records, only the partition's offsets.
     Redirect(usize, NodeId),
 }
@@ -69,31 +71,62 @@ enum ReadFrom {
     OtherBroker(NodeId),
 }
 
-/// State that is needed to build the response after the reads.
-struct ResponseState {
+/// What a request asks for, apart from its partitions.
+struct Demand {
     session_id: i32,
     is_full_fetch: bool,
     /// The client would reject a response that lacks a partition.
     lists_all: bool,
     read_committed: bool,
-    items: Vec<(SessionPartitionKey, PendingFetch)>,
+    /// The request has a replica ID.
+    follower: bool,
+    rack: Str,
+    max_wait: Duration,
+    min_bytes: usize,
+    max_bytes: usize,
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = FetchRequest::decode(body, context.header.version)?;
-    let follower = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
-    let read_committed = request.isolation_level == 1;
-    let (min_bytes, max_bytes) = (at_least_zero(request.min_bytes), fetch_max(context, request.max_bytes));
-    let max_wait_ms = request.max_wait_ms.max(0);
-    // Java's consumer discards an incomplete response to a request for a new session.
-    let lists_all = context.header.version < SESSIONS_FROM || request.session_epoch == 0;
-    let rack = request.rack_id.clone();
-    let request = session_request(context, request);
-    let session = context.sessions.borrow_mut().begin(request, context.now_ms, context.random);
+    let session = session_request(context, &request);
+    let session = context.sessions.borrow_mut().begin(session, context.now_ms, context.random);
     let SessionFetch { session_id, is_full_fetch, partitions } = match session {
         Ok(session) => session,
         Err(error) => return Ok(respond_error(context, error)),
     };
+    let demand = Demand {
+        session_id,
+        is_full_fetch,
+        // Java's consumer discards an incomplete response to a request for a new session.
+        lists_all: context.header.version < SESSIONS_FROM || request.session_epoch == 0,
+        read_committed: request.isolation_level == 1,
+        follower: request.replica_id >= 0 || request.replica_state.replica_id >= 0,
+        // A slice would keep the request in memory while the fetch waits.
+        rack: if context.conf.cluster.rack_aware_reads {
+            rack_of_cluster(context, &request.rack_id)
+        } else {
+            Str::EMPTY
+        },
+        max_wait: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0))
+            .min(if is_full_fetch { Duration::MAX } else { INCREMENTAL_WAIT_MAX }),
+        min_bytes: at_least_zero(request.min_bytes),
+        max_bytes: fetch_max(context, request.max_bytes),
+    };
+    Ok(plan_reads(context, demand, partitions))
+}
+
+/// The metadata's copy of a rack's name. Empty if no broker is in the rack.
+fn rack_of_cluster(context: &Context<'_>, rack: &Str) -> Str {
+    let mut racks = context.cluster.brokers().filter_map(|(_, broker)| broker.rack.as_ref());
+    racks.find(|it| *it == rack).cloned().unwrap_or(Str::EMPTY)
+}
+
+fn plan_reads(
+    context: &Context<'_>,
+    demand: Demand,
+    partitions: Vec<(SessionPartitionKey, PartitionFetch)>,
+) -> Plan {
+    let (follower, read_committed, rack) = (demand.follower, demand.read_committed, demand.rack.clone());
     let (mut found, mut seen, mut allowed) = (0, SortedSet::new(), None::<(TopicIdOrName, TopicId)>);
     let locate = move |context: &Context<'_>, (mut key, fetch): (SessionPartitionKey, PartitionFetch)| {
         // The partitions of a topic usually follow each other, and one search of the ACLs and names is enough for them.
@@ -115,7 +148,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             && place.as_ref().is_ok_and(|(partition, _)| !seen.insert(*partition));
         (!is_dropped).then_some((key, fetch, place))
     };
-    Ok(steps::map_many(context, partitions, PARTITIONS_AT_ONCE_MAX, locate, move |_, located| {
+    steps::map_many(context, partitions, PARTITIONS_AT_ONCE_MAX, locate, move |context, located| {
         let mut reads: Vec<(TopicPartition, ReadOp)> = Vec::with_capacity(located.len());
         let mut items: Vec<(SessionPartitionKey, PendingFetch)> = Vec::with_capacity(located.len());
         // Kafka lists partitions with errors after the others.
@@ -124,29 +157,45 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         for (key, fetch, place) in located.flatten() {
             match place {
                 Ok((partition, ReadFrom::ThisBroker)) => {
-                    items.push((key, PendingFetch::Read(reads.len(), fetch.offset)));
-                    reads.push((partition, read(fetch, read_committed)));
+                    items.push((key, PendingFetch::Read(reads.len(), partition, fetch.offset)));
+                    reads.push((partition, fetch.op(read_committed)));
                 }
                 Ok((partition, ReadFrom::OtherBroker(node))) => {
                     is_redirected = true;
                     items.push((key, PendingFetch::Redirect(reads.len(), node)));
-                    reads.push((partition, read(PartitionFetch { max_bytes: 0, ..fetch }, read_committed)));
+                    reads.push((partition, PartitionFetch { max_bytes: 0, ..fetch }.op(read_committed)));
                 }
                 Err(error) => failed.push((key, PendingFetch::Failed(error))),
             }
         }
-        let respond_at_once = is_redirected || !failed.is_empty();
+        // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once. A session
+        // that was woken while this plan paused can't be woken again.
+        let respond_at_once =
+            is_redirected || !failed.is_empty() || context.sessions.borrow().is_woken(demand.session_id);
         items.append(&mut failed);
-        let state = ResponseState { session_id, is_full_fetch, lists_all, read_committed, items };
         Plan::Fetch(Box::new(FetchPlan {
             reads,
-            // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once.
-            max_wait_ms: if respond_at_once { 0 } else { max_wait_ms },
-            min_bytes,
-            max_bytes,
-            then: Box::new(move |context, replies| answer(context, state, replies)),
+            session_id: (!demand.is_full_fetch).then_some(demand.session_id),
+            max_wait: if respond_at_once { Duration::ZERO } else { demand.max_wait },
+            min_bytes: demand.min_bytes,
+            max_bytes: demand.max_bytes,
+            then: Box::new(move |context, outcome| match outcome {
+                FetchOutcome::Read(replies) => answer(context, &demand, items, replies),
+                FetchOutcome::Woken { time_left, min_bytes } => {
+                    plan_again(context, Demand { max_wait: time_left, min_bytes, ..demand })
+                }
+            }),
         }))
-    }))
+    })
+}
+
+/// Continues a fetch with the partitions that are active now.
+fn plan_again(context: &Context<'_>, demand: Demand) -> Plan {
+    let partitions = context.sessions.borrow_mut().list(demand.session_id);
+    match partitions {
+        Some(partitions) => plan_reads(context, demand, partitions),
+        None => respond_error(context, ErrorCode::FetchSessionIdNotFound),
+    }
 }
 
 /// Replaces the topic name in a large request with the metadata's copy of the name. A slice of the request would keep
@@ -168,7 +217,7 @@ fn fetch_max(context: &Context<'_>, asked: i32) -> usize {
     at_least_zero(asked).min(context.conf.net.fetch_bytes_max)
 }
 
-fn session_request(context: &Context<'_>, request: FetchRequest) -> SessionRequest {
+fn session_request(context: &Context<'_>, request: &FetchRequest) -> SessionRequest {
     let by_id = context.header.version >= 13;
     let key = |name: &Str, id: TopicId, partition: PartitionIndex| {
         (if by_id { TopicIdOrName::Id(id) } else { TopicIdOrName::Name(name.clone()) }, partition)
@@ -194,6 +243,7 @@ fn session_request(context: &Context<'_>, request: FetchRequest) -> SessionReque
         session_id: request.session_id,
         session_epoch: request.session_epoch,
         by_id,
+        metadata_offset: context.cluster.applied(),
         partitions,
         forgotten,
     }
@@ -257,7 +307,7 @@ fn choose_replica(
 /// An in-sync replica in the consumer's rack, if the leader is in another rack. In-sync replicas have all records that
 /// consumers may see, or will have them shortly.
 fn replica_in_rack(context: &Context<'_>, entry: &PartitionEntry, rack: &Str) -> Option<NodeId> {
-    if rack.is_empty() || !context.conf.cluster.rack_aware_reads {
+    if rack.is_empty() {
         return None;
     }
     let broker = |id: NodeId| context.cluster.broker(id).filter(|broker| broker.is_active());
@@ -268,28 +318,16 @@ fn replica_in_rack(context: &Context<'_>, entry: &PartitionEntry, rack: &Str) ->
     entry.isr.iter().copied().find(|id| broker(*id).is_some_and(is_in_rack))
 }
 
-fn read(fetch: PartitionFetch, read_committed: bool) -> ReadOp {
-    ReadOp {
-        current_leader_epoch: fetch.current_leader_epoch,
-        offset: fetch.offset,
-        last_fetched_epoch: fetch.last_fetched_epoch,
-        max_bytes: fetch.max_bytes,
-        first_whole: false,
-        read_committed,
-        follower: None,
-    }
-}
-
 fn respond_error(context: &Context<'_>, error: ErrorCode) -> Plan {
     context.respond(&FetchResponse { error_code: error.code(), session_id: 0, ..FetchResponse::default() })
 }
 
 /// The response above the quota has no topics, as in Apache Kafka. Clients begin no session with that response.
-fn respond_throttled(context: &Context<'_>, state: &ResponseState) -> Plan {
-    if state.is_full_fetch {
-        context.sessions.borrow_mut().remove(state.session_id);
+fn respond_throttled(context: &Context<'_>, demand: &Demand) -> Plan {
+    if demand.is_full_fetch {
+        context.sessions.borrow_mut().remove(demand.session_id);
     }
-    let session_id = if state.is_full_fetch { 0 } else { state.session_id };
+    let session_id = if demand.is_full_fetch { 0 } else { demand.session_id };
     context.respond(&FetchResponse { session_id, ..FetchResponse::default() })
 }
 
@@ -299,20 +337,25 @@ fn looks_like_gap(reply: &ReadReply, offset: Offset, read_committed: bool) -> bo
     reply.records.is_empty() && reply.error.is_ok() && reply.diverging.is_none() && offset < end
 }
 
-fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) -> Plan {
+fn answer(
+    context: &Context<'_>,
+    demand: &Demand,
+    items: Vec<(SessionPartitionKey, PendingFetch)>,
+    replies: Vec<ReadReply>,
+) -> Plan {
     if replies.first().is_some_and(|reply| reply.deferral == Some(Deferral::Quota)) {
-        return respond_throttled(context, &state);
+        return respond_throttled(context, demand);
     }
-    let ResponseState { session_id, is_full_fetch, lists_all, read_committed, items } = state;
+    let Demand { session_id, is_full_fetch, lists_all, read_committed, .. } = *demand;
     let has_records = items
         .iter()
-        .any(|(_, it)| matches!(it, PendingFetch::Read(index, _) if !replies[*index].records.is_empty()));
+        .any(|(_, it)| matches!(it, PendingFetch::Read(index, ..) if !replies[*index].records.is_empty()));
     let mut replies: Vec<Option<ReadReply>> = replies.into_iter().map(Some).collect();
     let mut sessions = context.sessions.borrow_mut();
     let mut topics: Vec<FetchableTopicResponse> = Vec::new();
     let (mut leaders, mut out_of_range) = (SortedSet::new(), None);
     for (key, pending) in items {
-        let mut redirect = None;
+        let (mut redirect, mut read_here) = (None, None);
         let reply = match pending {
             PendingFetch::Failed(error) if error == ErrorCode::NotLeaderOrFollower => {
                 ReadReply::failed(error)
@@ -320,7 +363,8 @@ fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) 
             PendingFetch::Failed(error) => {
                 ReadReply { aborted: Some(Vec::new()), ..ReadReply::failed(error) }
             }
-            PendingFetch::Read(index, offset) => {
+            PendingFetch::Read(index, partition, offset) => {
+                read_here = Some(partition);
                 let reply = replies[index].take().expect("a read is answered once");
                 out_of_range =
                     out_of_range.or((reply.error == ErrorCode::OffsetOutOfRange).then_some(offset));
@@ -357,6 +401,8 @@ fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) 
                 ..partition_data(key.1, reply, context.header.version)
             };
             add(&mut topics, key.0, data);
+        } else if let Some(partition) = read_here {
+            sessions.rest(session_id, &key, partition);
         }
     }
     drop(sessions);

@@ -33,7 +33,7 @@ pub use context::{Client, Context, ProducerIdBlock, RefusedOperations, RequestHe
 pub use fetch_session::FetchSessions;
 pub use group::k10_find_coordinator::create_group_topic;
 pub use k36_sasl_authenticate::plan_bare_message;
-pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
+pub use plan::{FetchContinuation, FetchOutcome, FetchPlan, Plan, PlanContinuation, Response};
 pub use registry::{API_TABLE, Api, Urgency, api_name, is_served, plan, urgency};
 pub use ringlog_cluster::NodeInfo;
 pub use ringlog_share::call::ShareFetched;

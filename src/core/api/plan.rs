@@ -15,12 +15,13 @@ use ringlog_wire::Str;
 use ringlog_wire::generated::{
     AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
 };
+use std::time::Duration;
 
 /// A callback that continues a request with the results of its last step.
 pub type PlanContinuation<T> = Box<dyn FnOnce(&Context<'_>, T) -> Plan>;
 
 /// A callback that continues a fetch. It gets one reply per partition read, in order.
-pub type FetchContinuation = PlanContinuation<Vec<ReadReply>>;
+pub type FetchContinuation = PlanContinuation<FetchOutcome>;
 
 /// An encoded response.
 #[derive(Debug)]
@@ -121,10 +122,20 @@ impl Plan {
 pub struct FetchPlan {
     /// The reads, in the order in which they are served.
     pub reads: Vec<(TopicPartition, ReadOp)>,
-    pub max_wait_ms: i32,
-    /// The fetch waits until it has this many bytes or `max_wait_ms` is over.
+    /// The session, if `reads` may lack its quiet partitions.
+    pub session_id: Option<i32>,
+    pub max_wait: Duration,
+    /// The fetch waits until it has this many bytes or `max_wait` is over.
     pub min_bytes: usize,
     /// The response has at most this many bytes, except that its first batch is always whole.
     pub max_bytes: usize,
     pub then: FetchContinuation,
+}
+
+/// How the wait of a fetch has ended.
+pub enum FetchOutcome {
+    /// One reply for each read.
+    Read(Vec<ReadReply>),
+    /// A quiet partition of the session has changed, so the fetch needs further reads.
+    Woken { time_left: Duration, min_bytes: usize },
 }

@@ -364,7 +364,9 @@ impl Fixture {
                         ..ReadReply::default()
                     };
                     let replies = plan.reads.iter().map(|_| bounds.clone()).collect();
-                    self.with_context(&header, |context| (plan.then)(context, replies))
+                    self.with_context(&header, |context| {
+                        (plan.then)(context, super::FetchOutcome::Read(replies))
+                    })
                 }
             };
         }

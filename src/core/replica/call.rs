@@ -163,6 +163,16 @@ impl ReadOp {
     }
 }
 
+/// A partition that the fetches of a consumer's session leave out, with the offsets that the consumer was told last.
+#[derive(Clone, Copy, Debug)]
+pub struct QuietPartition {
+    pub partition: TopicPartition,
+    /// The read that is left out.
+    pub op: ReadOp,
+    pub high_watermark: Offset,
+    pub log_start_offset: Offset,
+}
+
 /// What a follower reports about itself when it fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerRead {

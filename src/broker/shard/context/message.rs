@@ -21,6 +21,7 @@ use ringlog_peer::{
     NodeProfile, OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch,
     ReplicaFetchReply, TxnRequest,
 };
+use ringlog_replica::call::QuietPartition;
 use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
@@ -84,6 +85,8 @@ pub enum ToRequests {
         set: u64,
         event: FetchEvent,
     },
+    /// These partitions have changed since `ToPartitions::Watch`, and aren't watched any more.
+    Changed(Vec<TopicPartition>),
     /// The quota usage of clients on the sending shard, as pairs of a quota and the amount used.
     QuotaUse(Arc<Vec<(Limit, f64)>>),
     /// Process a Kafka request from the admin pages, and answer with the response frame.
@@ -113,6 +116,11 @@ pub enum ToPartitions {
         fetch: WaitingFetch,
         /// Each partition with the number of record bytes that a consumer gets from it.
         partitions: Vec<(TopicPartition, usize)>,
+    },
+    /// Tell a shard once when a consumer would see a change in these partitions (`ToRequests::Changed`).
+    Watch {
+        from: ShardId,
+        partitions: Vec<QuietPartition>,
     },
     /// A transaction coordinator's answer for batches that wait for verification.
     Verified {

@@ -179,6 +179,7 @@ impl Partitions {
                 self.reads.read(ReadRound { fetch, round, budget }, reads, out);
             }
             ToPartitions::Unwatch { fetch, partitions } => self.reads.unwatch(fetch, &partitions, out),
+            ToPartitions::Watch { from, partitions } => replicas.watch(from, &partitions, out),
             ToPartitions::Verified { batches, version, reply } => {
                 self.appends.release_batches(&batches, version, &reply, out);
             }

@@ -2,7 +2,7 @@
 
 use super::comparison::{name_successors, report_finding};
 use super::verification::VerificationRequest;
-use ringlog_base::{ErrorCode, Offset, ReplyTo, SortedMap, SortedSet, TopicPartition};
+use ringlog_base::{ErrorCode, Offset, ReplyTo, ShardId, SortedMap, SortedSet, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply};
 use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
 use ringlog_shard_context::message::{
@@ -28,6 +28,8 @@ pub struct PendingEffects {
     woken_consumers: SortedSet<WaitingFetch>,
     /// The sessions of followers, each with the partitions that have woken it.
     woken_followers: SortedMap<WaitingFetch, Vec<TopicPartition>>,
+    /// Changed partitions, by the shard whose fetch sessions have left them out.
+    changed: Vec<(ShardId, Vec<TopicPartition>)>,
     /// Transactions to verify.
     verifications: Vec<VerificationRequest>,
     /// Markers that were appended, each with the log end offset after it.
@@ -73,6 +75,11 @@ impl PendingEffects {
 
     pub(crate) fn tell_share_groups(&mut self, key: TopicPartition) {
         self.shared.push(key);
+    }
+
+    #[inline]
+    pub(crate) fn tell_watchers(&mut self, key: TopicPartition, shards: Vec<ShardId>) {
+        shards.into_iter().for_each(|shard| add_to_group(&mut self.changed, shard, key));
     }
 
     pub fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
@@ -121,6 +128,10 @@ impl PendingEffects {
         }
         if !self.verifications.is_empty() {
             super::verification::by_transaction(self.verifications).for_each(|it| out.send_local(it));
+        }
+        // A client that has an acknowledgement should find the record with its next fetch.
+        for (shard, partitions) in self.changed {
+            out.send(shard, ToRequests::Changed(partitions));
         }
         for (Caller { shard, part }, replies) in self.replies {
             match part {

@@ -27,6 +27,7 @@ pub mod tier;
 mod totals;
 mod tracked;
 pub mod verification;
+mod watchers;
 
 pub use partition::Partition;
 pub use replicas::{Needs, Replicas, Table, move_log_start};

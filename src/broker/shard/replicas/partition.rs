@@ -6,9 +6,12 @@ use super::flushes::UncommittedFlushes;
 use super::tier::{TierConf, TierState};
 use super::totals::{Summary, Totals};
 use super::tracked::{ActiveList, TrackedReplica};
+use super::watchers::{VisibleState, Watchers};
 use bytes::Bytes;
 use ringlog_base::memory::tree_bytes;
-use ringlog_base::{ErrorCode, NodeId, Now, Offset, ProducerEpoch, ProducerId, SortedMap, TopicPartition};
+use ringlog_base::{
+    ErrorCode, NodeId, Now, Offset, ProducerEpoch, ProducerId, ShardId, SortedMap, TopicPartition,
+};
 use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::{EndOffsetHistory, WaitingSince};
@@ -16,6 +19,7 @@ use ringlog_log::epochs::EpochCache;
 use ringlog_log::history::Eviction;
 use ringlog_log::producers::{AppendDecision, ProducerStates};
 use ringlog_peer::query::PartitionUse;
+use ringlog_replica::call::QuietPartition;
 use ringlog_replica::{Append, DurableEnd, Replica, ReplicaEffects, ReplicaEvent, Rules, Writer};
 use ringlog_shard_context::message::Waited;
 use ringlog_storage::{FlushTimes, LogContents, LogState, LogStatus};
@@ -43,6 +47,7 @@ pub struct Partition {
     holds_coordinator: bool,
     /// Whether a share group has consumed the partition here.
     has_share_groups: bool,
+    watchers: Watchers,
     /// The high watermark over time, from which the lag of consumer groups in time is computed.
     end_offset_history: EndOffsetHistory,
     traffic: Traffic,
@@ -95,6 +100,7 @@ impl Partition {
             marker_error: (topic.as_str() == OFFSETS_TOPIC).then_some(ErrorCode::NotCoordinator),
             holds_coordinator: is_internal_topic(&topic),
             has_share_groups: false,
+            watchers: Watchers::default(),
             topic,
             rejected: SortedMap::new(),
             unlisted_until_ms: i64::MIN,
@@ -262,6 +268,7 @@ impl Partition {
     pub fn close(mut self, pending: &mut PendingEffects) {
         self.replica.change().reject_all_as_deleted(pending.step());
         self.collect(pending, |_| Waited::default());
+        pending.tell_watchers(self.key, self.watchers.take_if_changed(|| None));
     }
 
     /// Collects the effects that `step_alone` has returned.
@@ -281,7 +288,43 @@ impl Partition {
                 pending.tell_share_groups(self.key);
             }
         }
+        pending.tell_watchers(self.key, self.watchers.take_if_changed(|| Some(self.visible_state())));
         pending.end_step(self.key, waited);
+    }
+
+    fn visible_state(&self) -> VisibleState {
+        let log = self.replica.log();
+        VisibleState {
+            high_watermark: log.high_watermark(),
+            log_start_offset: log.earliest(),
+            epoch: log.epoch(),
+            is_serving: self.replica.is_serving(),
+            is_offline: self.state() == LogState::Offline,
+        }
+    }
+
+    /// Has a shard told of the next change. Returns false, and does nothing, if the read would already get another reply.
+    pub(crate) fn watch(
+        &mut self,
+        shard: ShardId,
+        quiet: &QuietPartition,
+        pending: &mut PendingEffects,
+    ) -> bool {
+        let state = self.visible_state();
+        let is_unchanged = (state.high_watermark, state.log_start_offset)
+            == (quiet.high_watermark, quiet.log_start_offset)
+            && !state.is_offline
+            && self.replica.read_bounds(&quiet.op).is_ok();
+        if is_unchanged {
+            pending.tell_watchers(self.key, self.watchers.take_if_changed(|| Some(state)));
+            self.watchers.add(shard, state);
+        }
+        is_unchanged
+    }
+
+    /// Takes over the watchers of the replica that this one replaces.
+    pub(crate) fn succeed(&mut self, replaced: &mut Partition) {
+        self.watchers = std::mem::take(&mut replaced.watchers);
     }
 
     /// From now on, `shares` learns of each new high watermark.

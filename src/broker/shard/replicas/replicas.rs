@@ -7,8 +7,11 @@ use super::partition::Partition;
 use super::ticker::Ticker;
 use super::totals::Totals;
 use ringlog_base::notify::Notify;
-use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionMap, SortedSet, TopicPartition};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionMap, ShardId, SortedSet, TopicPartition,
+};
 use ringlog_io::TimeSlice;
+use ringlog_replica::call::QuietPartition;
 use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::message::ToReplication;
 use ringlog_shard_context::node::NodeContext;
@@ -198,9 +201,23 @@ impl Replicas {
     pub fn insert(&self, mut partition: Partition) {
         let mut ticker = self.ticker.borrow_mut();
         ticker.add(&mut partition);
-        if let Some(mut replaced) = self.table.borrow_mut().0.insert(partition.key(), partition) {
-            ticker.remove(&mut replaced);
+        let mut table = self.table.borrow_mut();
+        if let Some(replaced) = table.get_mut(partition.key()) {
+            ticker.remove(replaced);
+            partition.succeed(replaced);
         }
+        table.0.insert(partition.key(), partition);
+    }
+
+    /// Has a shard told of the next change of each partition. A partition that has already changed is reported at once.
+    pub fn watch(&self, shard: ShardId, partitions: &[QuietPartition], out: &mut Outbox) {
+        self.change(out, |table, pending| {
+            for quiet in partitions {
+                if !table.get_mut(quiet.partition).is_some_and(|it| it.watch(shard, quiet, pending)) {
+                    pending.tell_watchers(quiet.partition, vec![shard]);
+                }
+            }
+        });
     }
 
     /// Removes replicas. Requests that wait for them get an error.

@@ -5,13 +5,13 @@ use super::fetch_offsets::{FetchOffsets, SAMPLE_INTERVAL};
 use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
 use futures_lite::future::or;
-use ringlog_api::{FetchContinuation, FetchPlan};
+use ringlog_api::{FetchContinuation, FetchOutcome, FetchPlan, FetchSessions};
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
-use ringlog_shard_context::message::{FetchEvent, ReadBudget};
+use ringlog_shard_context::message::{FetchEvent, ReadBudget, ToRequests};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::rounds::{FetchRounds, RoundState, detach_short};
@@ -117,7 +117,7 @@ pub(super) enum Progress {
     Done {
         ticket: Ticket,
         then: FetchContinuation,
-        replies: Vec<ReadReply>,
+        outcome: FetchOutcome,
     },
 }
 
@@ -128,6 +128,8 @@ struct Table {
     sets: SortedMap<u64, Fetch>,
     /// The deadlines of waiting fetches, with their numbers.
     deadlines: SortedSet<(Duration, u64)>,
+    /// The number of the last incremental fetch of each session, while the fetch is in progress.
+    of_sessions: SortedMap<i32, u64>,
     /// The sum of `Fetch::kept_bytes`.
     kept_bytes: usize,
 }
@@ -136,6 +138,9 @@ struct Fetch {
     ticket: Ticket,
     then: FetchContinuation,
     rounds: FetchRounds,
+    session_id: Option<i32>,
+    /// A partition has changed that the session has left out of this fetch.
+    lacks_partitions: bool,
     /// The number of reads that were moved from the front of the request to its end.
     rotated: usize,
     min_bytes: usize,
@@ -272,9 +277,15 @@ impl Fetches {
         &self.offsets
     }
 
-    pub(super) fn begin(&self, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) -> Progress {
+    pub(super) fn begin(
+        &self,
+        ticket: Ticket,
+        mut plan: FetchPlan,
+        sessions: &RefCell<FetchSessions>,
+        out: &mut Outbox,
+    ) -> Progress {
         self.quotas.limit_fetch(&ticket.request, &mut plan.max_bytes, &mut plan.min_bytes);
-        let FetchPlan { mut reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
+        let FetchPlan { mut reads, session_id, max_wait, min_bytes, max_bytes, then } = plan;
         let (conf, state, is_over_quota) =
             (self.node.conf(), ticket.connection.fetch(), self.quotas.is_over_quota(&ticket));
         let first = state.next_in_turn.take();
@@ -285,28 +296,33 @@ impl Fetches {
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
         let memory = ticket.connection.memory();
         let fits = fetches.kept_bytes + bytes <= memory.max() / 2 && bytes <= memory.left_for_fetches();
-        let may_wait = max_wait_ms > 0 && fits && !is_over_quota && !state.has_hung_up.get();
-        let (wait_ms, kept_bytes) = if may_wait { (max_wait_ms.unsigned_abs(), bytes) } else { (0, 0) };
-        let wait = Duration::from_millis(wait_ms.into()).min(conf.net.idle_max);
-        let idle_pause = (!fits && max_wait_ms > 0)
-            .then(|| Duration::from_millis(max_wait_ms.unsigned_abs().into()).min(IDLE_PAUSE_MAX));
+        let may_wait = !max_wait.is_zero() && fits && !is_over_quota && !state.has_hung_up.get();
+        let (wait, kept_bytes) =
+            if may_wait { (max_wait.min(conf.net.idle_max), bytes) } else { (Duration::ZERO, 0) };
+        let idle_pause = (!fits && !max_wait.is_zero()).then(|| max_wait.min(IDLE_PAUSE_MAX));
         state.begin_wait(wait);
         memory.reserve(kept_bytes);
         fetches.kept_bytes += kept_bytes;
         fetches.last += 1;
         let set = fetches.last;
         state.set.set(Some(set));
+        fetches.of_sessions.extend(session_id.map(|id| (id, set)));
         let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Committed };
         let (now, is_counted) = (self.node.world().mono(), kept_bytes == bytes);
         if now >= state.next_sample.get() {
             state.next_sample.set(now + SAMPLE_INTERVAL);
             let client = ticket.request.client_id.as_deref().unwrap_or_default();
-            self.offsets.note(now, client, reads.iter().map(|(key, op)| (*key, op.offset)));
+            let sessions = sessions.borrow();
+            let quiet = session_id.into_iter().flat_map(|id| sessions.quiet_offsets(id));
+            self.offsets.note(now, client, reads.iter().map(|(key, op)| (*key, op.offset)).chain(quiet));
         }
         let fetch = Fetch {
             ticket,
             then,
             rounds: FetchRounds::new(waiting, self.node.shards(), reads),
+            session_id,
+            // The request may have paused since its plan was made.
+            lacks_partitions: may_wait && session_id.is_some_and(|id| sessions.borrow().is_woken(id)),
             rotated,
             min_bytes,
             max_bytes,
@@ -340,12 +356,26 @@ impl Fetches {
         self.earlier_deadline.notify();
     }
 
+    /// Has the fetch of a session planned again, because a quiet partition has changed. The fetch goes on with a message
+    /// of its own, so that an append which wakes thousands of sessions doesn't hold up the shard.
+    pub(super) fn wake_session(&self, session_id: i32, out: &mut Outbox) {
+        let Table { sets, of_sessions, .. } = &mut *self.table.borrow_mut();
+        let Some(&set) = of_sessions.get(&session_id) else { return };
+        sets.entry(set).and_modify(|fetch| fetch.lacks_partitions = true);
+        out.send_local(ToRequests::Fetch { set, event: FetchEvent::MoreRecords });
+    }
+
     /// Begins a read attempt on all shards that own a partition of the fetch.
     fn read_round(&self, set: u64, out: &mut Outbox) -> Progress {
         let now = self.node.world().mono();
         let complete = {
             let mut fetches = self.table.borrow_mut();
             let Some(fetch) = fetches.sets.get_mut(&set) else { return Progress::Waits };
+            // A fetch that has waited for the memory of a batch would lose the memory with a new plan.
+            if fetch.lacks_partitions && fetch.first_batch.is_none() {
+                drop(fetches);
+                return self.give_back(set, now, out);
+            }
             (fetch.partial, fetch.lacking_bytes) = (false, 0);
             let memory = fetch.ticket.connection.memory();
             fetch.room = fetch.max_bytes.min(memory.response_bytes_max());
@@ -408,7 +438,9 @@ impl Fetches {
                 deadlines.remove(&earlier);
             }
             let over = fetch.is_done() || now >= fetch.deadline;
-            if !over && !is_extended && !fetch.rounds.is_woken() {
+            if !over && fetch.lacks_partitions {
+                fetch.first_batch = None;
+            } else if !over && !is_extended && !fetch.rounds.is_woken() {
                 fetch.begin_waiting();
                 deadlines.insert((fetch.deadline, set));
                 if self.next_check.get().is_none_or(|check| fetch.deadline < check) {
@@ -444,21 +476,38 @@ impl Fetches {
         if partial { self.read_round(set, out) } else { self.finish(set, out) }
     }
 
-    fn finish(&self, set: u64, out: &mut Outbox) -> Progress {
-        let mut fetch = {
-            let mut fetches = self.table.borrow_mut();
-            let Some(fetch) = fetches.sets.remove(&set) else { return Progress::Waits };
-            fetches.deadlines.remove(&(fetch.deadline, set));
-            fetches.kept_bytes -= fetch.kept_bytes;
-            fetch
+    fn remove(&self, set: u64) -> Option<Fetch> {
+        let mut fetches = self.table.borrow_mut();
+        let fetch = fetches.sets.remove(&set)?;
+        fetches.deadlines.remove(&(fetch.deadline, set));
+        if let Some(id) = fetch.session_id.filter(|id| fetches.of_sessions.get(id) == Some(&set)) {
+            fetches.of_sessions.remove(&id);
+        }
+        fetches.kept_bytes -= fetch.kept_bytes;
+        fetch.ticket.connection.memory().release(fetch.kept_bytes);
+        fetch.ticket.connection.fetch().set.set(None);
+        Some(fetch)
+    }
+
+    /// Ends a fetch without its records, so that its request is planned again.
+    fn give_back(&self, set: u64, now: Duration, out: &mut Outbox) -> Progress {
+        let Some(Fetch { ticket, then, rounds, deadline, min_bytes, .. }) = self.remove(set) else {
+            return Progress::Waits;
         };
+        rounds.end(false, out);
+        Progress::Done {
+            ticket,
+            then,
+            outcome: FetchOutcome::Woken { time_left: deadline.saturating_sub(now), min_bytes },
+        }
+    }
+
+    fn finish(&self, set: u64, out: &mut Outbox) -> Progress {
+        let Some(mut fetch) = self.remove(set) else { return Progress::Waits };
         fetch.ticket.request.keep_batch(fetch.first_batch.take());
-        let Fetch { ticket, then, mut rounds, rotated, room, kept_bytes, is_over_quota, idle_pause, .. } =
-            fetch;
+        let Fetch { ticket, then, mut rounds, rotated, room, is_over_quota, idle_pause, .. } = fetch;
         let memory = ticket.connection.memory();
-        memory.release(kept_bytes);
         let (state, (reads, replies)) = (ticket.connection.fetch(), rounds.parts_mut());
-        state.set.set(None);
         // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
         let is_withheld = is_over_quota || self.quotas.is_over_quota(&ticket);
         state.count_withheld(is_withheld);
@@ -484,7 +533,7 @@ impl Fetches {
         if is_consumer {
             self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());
         }
-        Progress::Done { ticket, then, replies }
+        Progress::Done { ticket, then, outcome: FetchOutcome::Read(replies) }
     }
 }
 

@@ -50,8 +50,9 @@ use ringlog_io::TimeSlice;
 use ringlog_metrics::{DisconnectReason, RequestHistograms, Stage};
 use ringlog_replica::call::PartitionCall;
 use ringlog_shard_context::mesh::BufferedMesh;
-use ringlog_shard_context::message::{FromAnswer, ToMirrors, ToRequests};
+use ringlog_shard_context::message::{FromAnswer, ToMirrors, ToPartitions, ToRequests};
 use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::operation::by_owner;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::{DecodeError, Reader};
@@ -140,6 +141,10 @@ impl Requests {
             ToRequests::Fetch { set, event } => {
                 self.continue_fetch(self.fetches.take_event(set, event, out), out)
             }
+            ToRequests::Changed(partitions) => {
+                let woken = self.planner.sessions().borrow_mut().wake(&partitions);
+                woken.into_iter().for_each(|session_id| self.fetches.wake_session(session_id, out));
+            }
             ToRequests::QuotaUse(uses) => self.quotas.take_report(&uses),
             ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request, out),
             ToRequests::Revoke(revocation) => self.sasl_connections.revoke(&self.node, &revocation),
@@ -148,7 +153,7 @@ impl Requests {
 
     /// The bytes that responses use, and the bytes that fetch sessions use.
     pub fn memory_use(&self) -> (usize, usize) {
-        (self.memory.used(), self.planner.session_bytes())
+        (self.memory.used(), self.planner.sessions().borrow().bytes())
     }
 
     pub fn usage(&self) -> &usage::Usage {
@@ -298,7 +303,7 @@ impl Requests {
                 // Release the request's memory, so that a waiting fetch doesn't hold up large requests. Fetches do
                 // their own accounting.
                 ticket.request.release_memory();
-                self.continue_fetch(self.fetches.begin(ticket, *plan, out), out);
+                self.continue_fetch(self.fetches.begin(ticket, *plan, self.planner.sessions(), out), out);
             }
             Plan::Shares(calls, then) => self.call_shares(ticket, calls, then, out),
             Plan::ShareFetch(plan, then) => self.begin_share_fetch(ticket, *plan, then),
@@ -367,7 +372,13 @@ impl Requests {
     fn continue_fetch(self: &Rc<Self>, progress: Progress, out: &mut Outbox) {
         match progress {
             Progress::Waits => {}
-            Progress::Done { ticket, then, replies } => self.resume(ticket, then, replies, out),
+            Progress::Done { ticket, then, outcome } => {
+                self.resume(ticket, then, outcome, out);
+                let quiet = self.planner.sessions().borrow_mut().take_unwatched();
+                for (shard, partitions) in by_owner(quiet, |it| it.partition, self.node.shards()) {
+                    out.send(shard, ToPartitions::Watch { from: self.node.shard_id(), partitions });
+                }
+            }
             Progress::LacksMemory { set, connection, bytes } => {
                 let this = self.clone();
                 self.node.world().spawn(async move {

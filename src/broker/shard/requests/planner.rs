@@ -32,8 +32,8 @@ impl Planner {
         Planner { node, quotas, sessions: sessions.into(), producer_ids: RefCell::default() }
     }
 
-    pub(super) fn session_bytes(&self) -> usize {
-        self.sessions.borrow().bytes()
+    pub(super) fn sessions(&self) -> &RefCell<FetchSessions> {
+        &self.sessions
     }
 
     /// Raises the memory limit of a request so that it may name everything that the cluster has.
