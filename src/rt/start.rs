@@ -322,11 +322,18 @@ fn direct_io_alignment(fd: libc::c_int) -> Option<u32> {
     // SAFETY: the path is an empty terminated string, which AT_EMPTY_PATH allows, and `stat` is writable memory of the
     // right type.
     let result = unsafe {
-        libc::statx(fd, c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, stat.as_mut_ptr())
+        libc::statx(
+            fd,
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH,
+            libc::STATX_DIOALIGN | libc::STATX_MNT_ID,
+            stat.as_mut_ptr(),
+        )
     };
     // SAFETY: the call filled `stat` or left it zero, which is valid.
     let stat = unsafe { stat.assume_init() };
-    let is_reported = result == 0 && stat.stx_mask & libc::STATX_DIOALIGN != 0;
+    // qemu-user passes on the kernel's mask, but not the fields that it doesn't know. The mount's ID comes before the alignments.
+    let is_reported = result == 0 && stat.stx_mask & libc::STATX_DIOALIGN != 0 && stat.stx_mnt_id != 0;
     is_reported.then(|| match (stat.stx_dio_mem_align, stat.stx_dio_offset_align) {
         (0, _) | (_, 0) => 0,
         (memory, offset) => memory.max(offset),

@@ -170,6 +170,8 @@ impl Arena {
     }
 
     fn drop_pages(&self, from: usize, bytes: usize) {
+        // The kernel would round the length up, and zero memory that is in use.
+        assert!((from | bytes).is_multiple_of(super::page_bytes()), "only whole pages can be dropped");
         // SAFETY: the range lies within the mapping and is free. It reads as zeros from now on, which is valid content.
         let result =
             unsafe { libc::madvise(self.start.add(from).as_ptr().cast(), bytes, libc::MADV_DONTNEED) };
@@ -273,6 +275,10 @@ fn map_memory(bytes: usize) -> NonNull<u8> {
         // region has small pages, because an idle shard uses only a few of them.
         libc::madvise(start, bytes, libc::MADV_HUGEPAGE);
         libc::madvise(start, REGION_BYTES, libc::MADV_NOHUGEPAGE);
+        // With pages of 16 or 64 KiB, a huge page has 32 or 512 MiB, here and in the heap. That would break all limits.
+        if super::has_large_pages() {
+            libc::prctl(libc::PR_SET_THP_DISABLE, 1_u64, 0_u64, 0_u64, 0_u64);
+        }
         NonNull::new(start.cast()).expect("mmap returns no null")
     }
 }

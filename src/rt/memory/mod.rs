@@ -20,3 +20,15 @@ pub use heap::Heap;
 pub(super) use heap::ThreadCache;
 pub(super) use loan::{LoanTable, SealedBlock};
 pub(super) use trim::HeapTrimmer;
+
+/// The size of the kernel's pages. On Arm it may be 16 or 64 KiB, which is more than a block of an arena.
+#[expect(unsafe_code, reason = "only the C library knows the size")]
+pub(super) fn page_bytes() -> usize {
+    // SAFETY: the call only reads a constant of the system.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux has a page size")
+}
+
+/// Whether a page holds several blocks of an arena.
+pub(super) fn has_large_pages() -> bool {
+    page_bytes() > ringlog_base::limits::BLOCK_BYTES
+}

@@ -21,8 +21,9 @@ use std::thread::JoinHandle;
 /// Bytes populated in one step.
 const STEP_BYTES: usize = REGION_BYTES;
 
-/// The first kernel whose page faults lock only their own mapping.
-const KERNEL_MIN: (u32, u32) = (6, 4);
+/// The first kernel whose page faults lock only their own mapping. On Arm, `touch` faults first as a read, and kernels
+/// before 6.13 then split the huge page.
+const KERNEL_MIN: (u32, u32) = if cfg!(target_arch = "aarch64") { (6, 13) } else { (6, 4) };
 
 #[derive(Default)]
 struct Shared {

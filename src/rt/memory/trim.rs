@@ -36,8 +36,7 @@ pub(crate) struct HeapTrimmer {
 impl HeapTrimmer {
     /// `None` if the kernel doesn't report the resident memory.
     pub(crate) fn new(resident_bytes_max: usize) -> Option<Arc<Self>> {
-        // SAFETY: the call only reads a constant of the system.
-        let page_bytes = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).ok()?;
+        let page_bytes = super::page_bytes();
         let statm = File::open("/proc/self/statm").ok()?;
         let (lowest_bytes, is_trimming) = Default::default();
         Some(Arc::new(HeapTrimmer { statm, page_bytes, resident_bytes_max, lowest_bytes, is_trimming }))

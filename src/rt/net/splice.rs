@@ -20,9 +20,13 @@ pub(super) struct SplicePipe {
 }
 
 impl SplicePipe {
-    /// Opens the pipe and tests it: fails if the kernel refuses the pipe or splicing.
+    /// Opens the pipe and tests it: fails if the kernel refuses the pipe or splicing, or has large pages.
     #[expect(clippy::disallowed_methods, reason = "opens a device that never blocks")]
     pub(super) fn open() -> io::Result<Self> {
+        // The page of a spliced block must be replaced before its reuse, which would also zero the block's neighbours.
+        if crate::memory::has_large_pages() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         let mut ends = [0; 2];
         // SAFETY: the call writes two descriptors into the array.
         if unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC | libc::O_NONBLOCK) } < 0 {

@@ -311,7 +311,7 @@ fn in_own_process(test: fn()) {
 /// Resident memory of this process.
 fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-    statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+    statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * crate::memory::page_bytes()
 }
 
 #[test]

@@ -34,7 +34,16 @@ impl MachineInfo {
         let allowed = field(&status, "Cpus_allowed_list");
         let governor = line("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
         MachineInfo {
-            processor: field(&cpuinfo, "model name"),
+            // Arm has numbers instead of a name.
+            processor: Some(field(&cpuinfo, "model name")).filter(|name| !name.is_empty()).unwrap_or_else(
+                || {
+                    format!(
+                        "Arm {}, part {}",
+                        field(&cpuinfo, "CPU implementer"),
+                        field(&cpuinfo, "CPU part")
+                    )
+                },
+            ),
             processors: format!("{allowed} of {online}"),
             governor: if governor.is_empty() { "unknown".to_owned() } else { governor },
             kernel: line("/proc/sys/kernel/osrelease"),
