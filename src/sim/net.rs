@@ -501,6 +501,10 @@ impl Stream for BrokerEnd {
         "client".to_owned()
     }
 
+    fn local_ip(&self) -> Option<std::net::IpAddr> {
+        None
+    }
+
     fn watch(&self) -> Box<dyn PeerWatch> {
         Box::new(BrokerEnd(self.0.clone(), self.1))
     }

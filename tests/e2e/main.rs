@@ -10,6 +10,7 @@ mod commands;
 mod compaction;
 mod console;
 mod copies;
+mod for_tests;
 mod large_requests;
 mod mirrors;
 mod profiles;

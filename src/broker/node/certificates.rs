@@ -324,6 +324,7 @@ mod tests {
             protocol: SecurityProtocol::Ssl,
             listen: String::new(),
             advertised: None,
+            follows_arrival: false,
             tls: Some(tls),
             sasl: None,
             limits: ringlog_base::AcceptLimits::NONE,

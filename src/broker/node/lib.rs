@@ -9,6 +9,7 @@
 //! | `sockets` | binds the addresses |
 //! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
 //! | `new_users` | users that were added on the command line |
+//! | `initial` | creates the users and topics that the configuration names |
 //! | `restore` | begins the restore that the command line has prepared |
 //! | `handle` | takes the queries of operators to the shards |
 //! | `answers`, `activity`, `watch`, `clock` | a shard's answers to them |
@@ -23,6 +24,7 @@ mod data_dir;
 mod dir_watch;
 mod file_checks;
 mod handle;
+mod initial;
 mod key_server;
 pub mod new_users;
 mod recent_log;

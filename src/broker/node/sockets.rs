@@ -2,7 +2,7 @@
 
 use super::certificates::{self, CertificateEnds, Certificates, PeerCertificates};
 use arc_swap::ArcSwap;
-use ringlog_conf::{BrokerConf, Listener};
+use ringlog_conf::BrokerConf;
 use ringlog_rt::{
     ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig, listen_address,
 };
@@ -28,17 +28,21 @@ pub(super) async fn limits_task(shard: Shard, world: RtWorld, limiter: Connectio
 /// Binds the sockets for clients. If the system has chosen a port, that port is advertised. From now on, certificates
 /// are read again when they change.
 pub(super) fn bind_clients(
-    listeners: &mut [Listener],
+    conf: &mut BrokerConf,
     shards: u16,
     limiter: &ConnectionLimiter,
     ends: &CertificateEnds,
 ) -> Result<Vec<Listeners>, String> {
-    let mut all = Vec::with_capacity(listeners.len());
-    let mut watched = Vec::new();
-    for listener in listeners {
+    let (mut all, mut watched) = (Vec::new(), Vec::new());
+    let key = conf.layers.name_with_variable(if conf.layers.value("listeners").0.is_empty() {
+        "listen"
+    } else {
+        "listeners"
+    });
+    for listener in &mut conf.net.listeners {
         let (certificates, tls) = Certificates::load(listener)?.unzip();
         let kind = ListenerKind::Clients(limiter.clone(), listener.limits);
-        let bound = bind(&listener.name, &listener.listen, shards, &kind, tls)?;
+        let bound = bind(&key, &listener.listen, shards, &kind, tls)?;
         watched.extend(certificates.map(|certificates| (certificates, bound.tls_updates())));
         if let Some((_, port @ 0)) = &mut listener.advertised {
             *port = bound.local_addr().port();
@@ -86,7 +90,10 @@ fn bind(
             Err(error) if error.error.kind() == std::io::ErrorKind::AddrInUse && tries > 0 => {
                 std::thread::sleep(BIND_PAUSE);
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) if error.error.kind() == std::io::ErrorKind::AddrNotAvailable => {
+                return Err(format!("{key}: {error}; name an address of this machine, or 0.0.0.0 for all"));
+            }
+            Err(error) => return Err(format!("{key}: {error}")),
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
 use crate::watch::{ProcessFacts, Watch};
-use crate::{RecentLog, new_users, starts};
+use crate::{RecentLog, initial, new_users, starts};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
@@ -91,6 +91,8 @@ struct ShardContext {
     rejection: OnceLock<String>,
     service_manager: ServiceManager,
     start_barrier: StartBarrier,
+    /// Whether all listeners accept clients.
+    is_serving: Arc<AtomicBool>,
 }
 
 /// All shards pass this barrier before any of them writes. If startup fails earlier, for lack of memory or file
@@ -151,7 +153,7 @@ impl Node {
         let token_verifiers = token_keys::load(&conf.net.listeners)?;
         let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
         let certificates = CertificateEnds::default();
-        let clients = bind_clients(&mut conf.net.listeners, shards, &limiter, &certificates)?;
+        let clients = bind_clients(&mut conf, shards, &limiter, &certificates)?;
         let (peers, peer_tls) = bind_peers(&conf, shards, &certificates)?.unzip();
         let pools = conf.memory.new_pools();
         let metrics = Registry::new(shards).with_pools(pools.clone());
@@ -178,6 +180,7 @@ impl Node {
                 open: AtomicBool::new(false),
                 started: AtomicBool::new(false),
             },
+            is_serving: Arc::default(),
             metrics,
             pools,
             certificates,
@@ -444,7 +447,7 @@ async fn serve(
         // User changes that a shutdown interrupts here are applied at the next start.
         or(new_users::begin(&shard, world), world.stopping()).await;
     }
-    serve_clients(ctx, id, world, &shard, &failure);
+    or(prepare_and_serve(ctx, id, world, &shard, &failure), world.stopping()).await;
     let lost = async {
         shard.log_dir_lost().await;
         true
@@ -491,6 +494,7 @@ fn answer_operators(ctx: &ShardContext, world: &RtWorld, shard: &Shard, starts: 
         pools: ctx.pools.clone(),
         certificates: ctx.certificates.clone(),
         listeners: ctx.clients.len(),
+        is_serving: ctx.is_serving.clone(),
         log: ctx.recent_log.clone(),
         dir: ctx.dir_watch.clone(),
         starts,
@@ -509,14 +513,20 @@ async fn stop_if_rejected(ctx: &ShardContext, shard: &Shard) {
     ctx.stop.request();
 }
 
-/// Starts accepting clients on all listeners, and then prints the broker's ready message.
-fn serve_clients(
+/// Creates the initial users and topics, starts accepting clients on all listeners, and then prints the broker's ready message.
+async fn prepare_and_serve(
     ctx: &Arc<ShardContext>,
     id: ShardId,
     world: &RtWorld,
     shard: &Shard,
     failure: &ShardFailure,
 ) {
+    if !ctx.clients.is_empty()
+        && let Err(problem) = initial::prepare(&ctx.conf, shard, world).await
+    {
+        failure.set(Some(problem));
+        return ctx.stop.request();
+    }
     let announces = id == ShardId(0);
     if announces && ctx.clients.is_empty() {
         announce(ctx);
@@ -580,6 +590,7 @@ fn announce(ctx: &ShardContext) {
         text.push_str(&format!("\n  peers: {}; {role} {voters}", peer_address(ctx)));
     }
     conf.net.listeners.iter().for_each(|listener| text.push_str(&describe_listener(listener)));
+    ctx.is_serving.store(true, Ordering::Relaxed);
     print_line(&text);
     ctx.service_manager.ready("serving");
 }
@@ -595,5 +606,12 @@ fn describe_listener(listener: &Listener) -> String {
         other => format!("security protocol {}", other.name()),
     };
     let name = if name == Endpoint::PLAINTEXT { String::new() } else { format!(" (listener {name})") };
-    format!("\n  clients: bootstrap server {server}, {hint}{name}")
+    let arrival = match listener.follows_arrival {
+        true => {
+            "\n    Each client is told the address at which it has arrived. For clients that can't reach that address \
+                 behind a port mapping, set published.address."
+        }
+        false => "",
+    };
+    format!("\n  clients: bootstrap server {server}, {hint}{name}{arrival}")
 }

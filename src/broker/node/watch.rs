@@ -17,6 +17,8 @@ use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Time between two samples.
@@ -41,6 +43,8 @@ pub(crate) struct ProcessFacts {
     pub(crate) certificates: CertificateEnds,
     /// The number of listeners for clients.
     pub(crate) listeners: usize,
+    /// Whether the broker has prepared everything, and accepts clients.
+    pub(crate) is_serving: Arc<AtomicBool>,
     pub(crate) log: RecentLog,
     pub(crate) dir: DirWatch,
     /// The recent starts of this node.
@@ -219,6 +223,12 @@ impl Watch {
             spare_bytes: self.tables.shard.journal_spare_bytes.get(),
         });
         let Some(process) = &self.process else { return found };
+        if process.listeners > 0
+            && !process.is_serving.load(Ordering::Relaxed)
+            && !found.contains(&Condition::Starting)
+        {
+            found.push(Condition::Starting);
+        }
         for (_, (kind, name)) in
             samples.refusals.iter().zip(PoolKind::ALL).filter(|(rise, _)| rise.is_recent(now))
         {

@@ -3,9 +3,10 @@
 
 use super::Shard;
 use bytes::Bytes;
-use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicId, TopicPartition};
-use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_conf::connection_limits;
+use ringlog_base::{ConnectionLimits, NodeId, Offset, SortedMap, TopicId, TopicPartition};
+use ringlog_cluster::{Command, CommandOutcome, NewTopic};
+use ringlog_conf::topic::Tiering;
+use ringlog_conf::{InitialTopic, connection_limits};
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_peer::OperatorRequest;
@@ -94,6 +95,30 @@ impl Shard {
     pub async fn command(&self, command: Command) -> CommandOutcome {
         let outcome = self.0.node.command(vec![command]).await.pop();
         outcome.expect("each command has an outcome")
+    }
+
+    /// The command that creates a topic of `initial.topics`.
+    #[must_use]
+    pub fn initial_topic(&self, topic: &InitialTopic, id: TopicId) -> Command {
+        let (cluster, defaults) = (self.0.node.view().read(), &self.0.node.conf().topics);
+        let mut configs =
+            topic.cleanup_policy.iter().map(|it| ("cleanup.policy".to_owned(), it.clone())).collect();
+        Tiering::add_default(&mut configs, &self.0.node.settings(&cluster));
+        let topic = NewTopic {
+            name: topic.name.as_str().into(),
+            id,
+            partitions: topic.partitions.unwrap_or(defaults.partitions),
+            replication_factor: topic.replication_factor.unwrap_or(defaults.replication_factor),
+            assignment: SortedMap::new(),
+            configs,
+        };
+        Command::CreateTopic { topic, validate_only: false }
+    }
+
+    /// Whether this shard of a single broker runs all coordinators that belong to it.
+    #[must_use]
+    pub fn has_loaded_coordinators(&self) -> bool {
+        self.0.coordinators.have_loaded_all()
     }
 
     /// Sets the function that answers queries about this shard, which come from other brokers.

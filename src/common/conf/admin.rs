@@ -25,7 +25,7 @@ pub enum LocalClients {
 }
 
 impl LocalClients {
-    const KEY: &str = "admin.local.clients";
+    pub(super) const KEY: &str = "admin.local.clients";
 
     fn of(layers: &ConfigLayers) -> Self {
         match layers.value(Self::KEY).0 {

@@ -1,9 +1,11 @@
 //! The checked configuration of a broker, grouped by subject.
 
 use super::admin::{AdminListen, AdminLogin, LocalClients};
+use super::arrival::OwnNetwork;
 use super::authorizer::{AuthorizerSettings, authorizer_settings};
 use super::cluster::ClusterConf;
 use super::delegation_tokens::DelegationTokenSettings;
+use super::initial::InitialState;
 use super::layers::ConfigLayers;
 use super::listeners::{Listener, listeners};
 use super::memory::{MemoryDemands, MemorySettings};
@@ -74,6 +76,8 @@ impl IoBackend {
 pub struct NetSettings {
     /// The addresses on which the broker accepts clients. Empty if the process doesn't have the broker role.
     pub listeners: Vec<Listener>,
+    /// Empty until the process has looked at its machine.
+    pub own_network: OwnNetwork,
     /// The address of the admin HTTP endpoint, if it is enabled.
     pub admin_listen: Option<AdminListen>,
     /// How operators log in; `None` if no listener authenticates its clients.
@@ -166,6 +170,8 @@ pub struct BrokerConf {
     pub cluster_id: Option<String>,
     pub rack: Option<String>,
     pub data_dir: String,
+    /// What the broker creates before it accepts clients.
+    pub initial: InitialState,
     /// Number of shards; 0 for one per core.
     pub shards: u16,
     pub durability: DurabilityLevel,
@@ -214,7 +220,7 @@ impl BrokerConf {
         if !problems.is_empty() {
             return Err(problems);
         }
-        let cluster = ClusterConf::of(&layers).map_err(|problem| vec![problem])?;
+        let cluster = ClusterConf::of(&layers).map_err(|problem| vec![layers.with_variable(problem)])?;
         let text = |name: &str| Some(layers.value(name).0.to_owned()).filter(|text| !text.is_empty());
         let int = |name: &str| layers.value(name).0.parse::<i64>().expect("checked when it was set");
         let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
@@ -236,14 +242,16 @@ impl BrokerConf {
         problems.extend(LocalClients::problem(&layers, admin_login.is_some(), authorizer.is_some()));
         let schema_registry = SchemaRegistrySettings::of(&layers, &mut problems);
         let remote = RemoteSettings::of(&layers, cluster.has_peers(), &mut problems);
+        let initial = InitialState::of(&layers, cluster.has_peers(), &mut problems);
         if !problems.is_empty() {
-            return Err(problems);
+            return Err(problems.into_iter().map(|problem| layers.with_variable(problem)).collect());
         }
         Ok(BrokerConf {
             node_id,
             cluster_id,
             memory: memory(&int, memory_bytes, cluster.has_peers(), &layers, &listeners),
             remote,
+            initial,
             cluster,
             rack: text("broker.rack"),
             data_dir: layers.value("data.dir").0.to_owned(),
@@ -263,14 +271,7 @@ impl BrokerConf {
             authorizer,
             delegation_tokens: DelegationTokenSettings::read(&layers),
             schema_registry,
-            net: NetSettings {
-                listeners,
-                admin_listen: AdminListen::of(&layers),
-                admin_login,
-                request_bytes_max: size("socket.request.max.bytes"),
-                idle_max: ms("connections.max.idle.ms"),
-                fetch_bytes_max: size("fetch.max.bytes"),
-            },
+            net: net_settings(&int, &layers, listeners, admin_login),
             topics: topic_settings(&int, &layers),
             groups: group_conf(&int, &layers),
             transactions: transaction_conf(&int),
@@ -286,6 +287,24 @@ impl BrokerConf {
     #[must_use]
     pub fn defaults() -> Self {
         BrokerConf::check(ConfigLayers::default(), 512 << 20).expect("the defaults are valid")
+    }
+}
+
+fn net_settings(
+    int: &dyn Fn(&str) -> i64,
+    layers: &ConfigLayers,
+    listeners: Vec<Listener>,
+    admin_login: Option<AdminLogin>,
+) -> NetSettings {
+    let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
+    NetSettings {
+        listeners,
+        own_network: OwnNetwork::default(),
+        admin_listen: AdminListen::of(layers),
+        admin_login,
+        request_bytes_max: size("socket.request.max.bytes"),
+        idle_max: Duration::from_millis(int("connections.max.idle.ms").unsigned_abs()),
+        fetch_bytes_max: size("fetch.max.bytes"),
     }
 }
 

@@ -233,10 +233,8 @@ impl ClusterConf {
             !self.has_peers() || cluster_id.is_some(),
             "cluster.id: must be set if peer.listen is set, to the same value on all nodes".to_owned(),
         );
-        // Like Kafka, accept any last character in a cluster ID, although four of that character's bits are unused.
-        let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         claim(
-            cluster_id.is_none_or(|id| id.len() == 22 && id.bytes().all(is_base64)),
+            cluster_id.is_none_or(is_cluster_id),
             format!(
                 "cluster.id = {}: must be 22 characters of URL-safe base64",
                 cluster_id.unwrap_or_default()
@@ -291,6 +289,11 @@ pub(super) fn read_voters(text: &str) -> Option<Vec<Voter>> {
     let mut voters = parts.map(voter).collect::<Option<Vec<_>>>()?;
     voters.order_by_key(|voter| voter.id);
     Some(voters)
+}
+
+/// Like Kafka, accepts any last character, although four of that character's bits are unused.
+pub(super) fn is_cluster_id(id: &str) -> bool {
+    id.len() == 22 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
 }
 
 #[cfg(test)]

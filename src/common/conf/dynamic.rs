@@ -35,6 +35,7 @@ pub const DYNAMIC_KEYS: &[&str] = &[
     "message.max.bytes",
     "min.insync.replicas",
     "producer.id.expiration.ms",
+    super::arrival::PUBLISHED_KEY,
     RemoteSettings::UPLOAD_RATE,
 ];
 

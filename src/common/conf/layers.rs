@@ -13,6 +13,8 @@ use std::fmt;
 pub enum ValueSource {
     /// The default in the table of settings.
     Default,
+    /// A default of the container image.
+    Image,
     /// Derived from a measurement of this machine. The string is the path of the file with the measurement.
     Measured(String),
     /// A profile, by name.
@@ -29,6 +31,7 @@ impl fmt::Display for ValueSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ValueSource::Default => f.write_str("default"),
+            ValueSource::Image => f.write_str("default of the image"),
             ValueSource::Measured(path) => write!(f, "measured, see {path}"),
             ValueSource::Profile(name) => write!(f, "profile {name}"),
             ValueSource::File(path) => write!(f, "file {path}"),
@@ -43,6 +46,7 @@ pub const PROFILES: &[(&str, &str)] = &[
     ("balanced", include_str!("../../../config/profiles/balanced.toml")),
     ("dev", include_str!("../../../config/profiles/dev.toml")),
     ("latency", include_str!("../../../config/profiles/latency.toml")),
+    ("test", include_str!("../../../config/profiles/test.toml")),
     ("throughput", include_str!("../../../config/profiles/throughput.toml")),
 ];
 
@@ -222,6 +226,25 @@ impl ConfigLayers {
         &self.hints
     }
 
+    pub fn add_hint(&mut self, hint: String) {
+        self.hints.push(hint);
+    }
+
+    /// The name of a setting, with the environment variable that has set it, if there is one.
+    #[must_use]
+    pub fn name_with_variable(&self, name: &str) -> String {
+        match self.value(name).1 {
+            source @ ValueSource::Environment(_) => format!("{name} ({source})"),
+            _ => name.to_owned(),
+        }
+    }
+
+    /// Adds the environment variable to a problem that begins with the name of a setting.
+    pub(super) fn with_variable(&self, problem: String) -> String {
+        let (name, rest) = problem.split_at(problem.find([':', ' ']).unwrap_or(0));
+        if rest.contains("(environment variable") { problem } else { self.name_with_variable(name) + rest }
+    }
+
     /// Records a problem that concerns a whole source, such as a file, and not one setting.
     pub fn add_problem(&mut self, problem: String) {
         self.problems.push(problem);
@@ -255,7 +278,9 @@ pub(super) fn has_reference(name: &str, value: &str) -> bool {
 /// environment variable has underscores instead of dots and hyphens.
 pub(super) fn is_scope(given: &str, source: &ValueSource, scope: &str) -> bool {
     match source {
-        ValueSource::Environment(_) => given.eq_ignore_ascii_case(&scope.replace(['.', '-'], "_")),
+        ValueSource::Environment(_) => {
+            given.replace(['.', '-'], "_").eq_ignore_ascii_case(&scope.replace(['.', '-'], "_"))
+        }
         _ => given.eq_ignore_ascii_case(scope),
     }
 }

@@ -3,6 +3,7 @@
 
 pub mod address;
 mod admin;
+mod arrival;
 mod authorizer;
 mod broker;
 mod cluster;
@@ -11,7 +12,9 @@ mod delegation_tokens;
 pub mod dynamic;
 mod explain;
 pub mod group;
+mod image;
 mod import;
+mod initial;
 mod kafka_names;
 mod kafka_only;
 mod key_stores;
@@ -30,6 +33,7 @@ pub mod topic;
 mod unused;
 
 pub use admin::{AdminListen, AdminLogin, LocalClients};
+pub use arrival::{OwnNetwork, PUBLISHED_KEY};
 pub use authorizer::AuthorizerSettings;
 pub use broker::{
     BrokerConf, DurabilityLevel, FlushScopeChoice, IoBackend, LogSettings, NetSettings, TopicSettings,
@@ -43,6 +47,7 @@ pub use dynamic::{
 };
 pub use explain::{explain, sample};
 pub use import::{Imported, import_properties};
+pub use initial::{InitialState, InitialTopic, InitialUser};
 pub use key_stores::{KeyStoreSettings, KeyStoreSource};
 pub use keys::{BROKER_KEYS, ConfigKey, ConfigType, nearest};
 pub use layers::{ConfigLayers, PROFILES, ValueSource};

@@ -1,6 +1,7 @@
 //! The addresses on which a broker serves clients, in Apache Kafka's notation: `NAME://HOST:PORT,...`.
 
 use super::address::{host_of, is_unspecified};
+use super::arrival::PUBLISHED_KEY;
 use super::connections;
 use super::key_stores::KeyStoreSettings;
 use super::layers::{ConfigLayers, ValueSource};
@@ -148,6 +149,8 @@ pub struct Listener {
     /// Host and port that clients of this listener are told to connect to. An IPv6 host has no brackets. `None` if the
     /// listener isn't advertised.
     pub advertised: Option<(String, u16)>,
+    /// Whether each client is told the address at which it has arrived (`OwnNetwork`), instead of the host in `advertised`.
+    pub follows_arrival: bool,
     /// The TLS settings; `None` if the listener doesn't use TLS.
     pub tls: Option<TlsSettings>,
     /// The SASL settings; `None` if the listener doesn't use SASL.
@@ -260,8 +263,15 @@ pub(super) fn listeners(layers: &ConfigLayers) -> Result<Vec<Listener>, Vec<Stri
     let mut problems = map_problems(value("listener.security.protocol.map"), &names(layers));
     for (short, long) in [("listen", "listeners"), ("advertise", "advertised.listeners")] {
         if is_set(short) && is_set(long) {
+            let [short, long] = [short, long].map(|name| layers.name_with_variable(name));
             problems.push(format!("{short}: must not be set together with {long}"));
         }
+    }
+    if is_unspecified(value(PUBLISHED_KEY)) {
+        problems.push(format!(
+            "{PUBLISHED_KEY}: clients can't connect to {}; give the host that they dial",
+            value(PUBLISHED_KEY)
+        ));
     }
     let plain = format!("{}://{}", SecurityProtocol::Plaintext.name(), value("listen"));
     let list = if value("listeners").is_empty() { plain.as_str() } else { value("listeners") };
@@ -281,21 +291,30 @@ pub(super) fn listeners(layers: &ConfigLayers) -> Result<Vec<Listener>, Vec<Stri
             ("", false) => told.iter().find(|told| told.name == *name).map(|told| told.address),
             (advertise, _) => Some(advertise),
         };
-        if advertised.is_some_and(|address| host_of(address).is_empty() || is_unspecified(address)) {
+        let protocol = protocol_of(name, value("listener.security.protocol.map"));
+        let follows_arrival = advertised.is_some_and(|it| host_of(it).is_empty() || is_unspecified(it));
+        // Other brokers have to name this one too, and a certificate is for a name.
+        if follows_arrival
+            && (!value("peer.listen").is_empty() || protocol.as_ref().is_ok_and(|it| it.has_tls()))
+        {
+            let key = ["advertise", "advertised.listeners", "listeners"].into_iter().find(|key| is_set(key));
             problems.push(format!(
-                "listener {name}: clients can't connect to {}; set advertise or advertised.listeners to this \
-                 machine's name and port",
+                "{}: listener {name} uses TLS or is in a cluster, and its clients can't connect to {}; set advertise or \
+                 advertised.listeners to this machine's name and port",
+                key.unwrap_or("listen"),
                 advertised.unwrap_or_default()
             ));
         }
-        let protocol = protocol_of(name, value("listener.security.protocol.map"));
         let listener = protocol.and_then(|protocol| {
             Ok(Listener {
                 name: name.clone(),
                 protocol,
                 limits: connections::listener_limits(layers, name),
                 listen: (*address).to_owned(),
-                advertised: advertised.map(host_and_port),
+                advertised: advertised
+                    .map(host_and_port)
+                    .map(|(host, port)| (if follows_arrival { "localhost".to_owned() } else { host }, port)),
+                follows_arrival,
                 tls: protocol.has_tls().then(|| tls_settings(layers, name, protocol)).transpose()?,
                 sasl: protocol.has_sasl().then(|| sasl_settings(layers, name)).transpose()?,
             })
@@ -366,7 +385,7 @@ fn sasl_settings(layers: &ConfigLayers, listener: &str) -> Result<SaslSettings, 
     Ok(SaslSettings { tokens, ..SaslSettings::new(mechanisms, session_max) })
 }
 
-fn host_and_port(address: &str) -> (String, u16) {
+pub(super) fn host_and_port(address: &str) -> (String, u16) {
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     (host_of(address).to_owned(), port.expect("checked when it was set"))
 }
@@ -452,7 +471,8 @@ mod tests {
     fn contradictions_are_explained() {
         for (settings, why) in [
             (&[("listen", "h:1"), ("listeners", "PLAINTEXT://h:1")][..], "together with listeners"),
-            (&[("listeners", "PLAINTEXT://:1")], "clients can't connect to :1"),
+            (&[("listeners", "PLAINTEXT://:1"), ("peer.listen", "h:2")], "clients can't connect to :1"),
+            (&[("listeners", "SSL://:1"), ("ssl.keystore.location", "k")], "clients can't connect to :1"),
             (&[("listeners", "INSIDE://h:1")], "must give listener INSIDE one of"),
             (&[("advertised.listeners", "OTHER://h:1")], "names OTHER"),
             (&[("listener.security.protocol.map", "PLAINTEXT=SASL_SSL")], "expected NAME:PROTOCOL"),

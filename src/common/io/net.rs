@@ -67,6 +67,9 @@ pub trait Stream {
     /// The peer's address, for logs and quotas.
     fn peer(&self) -> String;
 
+    /// The address of this machine at which the connection has arrived. `None` if it isn't known.
+    fn local_ip(&self) -> Option<std::net::IpAddr>;
+
     /// A handle that observes the peer while the connection isn't read.
     fn watch(&self) -> Box<dyn PeerWatch>;
 

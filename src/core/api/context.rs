@@ -28,6 +28,8 @@ pub struct Client {
     pub host: Str,
     /// The name of the listener that the client connected to.
     pub listener: Str,
+    /// The address that this client is told for a single broker without an advertised host.
+    pub own_endpoint: Option<Endpoint>,
     pub principal: Principal,
     /// Whether it has authenticated by a delegation token.
     pub has_delegation_token: bool,
@@ -38,7 +40,7 @@ impl Client {
     #[must_use]
     pub fn anonymous(host: Str, listener: &str) -> Self {
         let principal = Principal::ANONYMOUS;
-        Client { host, listener: listener.into(), principal, has_delegation_token: false }
+        Client { host, listener: listener.into(), own_endpoint: None, principal, has_delegation_token: false }
     }
 }
 
@@ -275,8 +277,10 @@ impl Context<'_> {
         })
     }
 
-    fn reachable<'a>(&self, broker: &'a BrokerEntry) -> Option<(&'a BrokerEntry, &'a Endpoint)> {
-        Some((broker, broker.endpoint(&self.header.client.listener)?))
+    fn reachable<'a>(&'a self, broker: &'a BrokerEntry) -> Option<(&'a BrokerEntry, &'a Endpoint)> {
+        let Client { listener, own_endpoint, .. } = &*self.header.client;
+        let registered = broker.endpoint(listener)?;
+        Some((broker, own_endpoint.as_ref().filter(|_| broker.is_standalone()).unwrap_or(registered)))
     }
 
     /// Sends a response in the request's version.

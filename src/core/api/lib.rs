@@ -40,6 +40,7 @@ pub use ringlog_share::call::ShareFetched;
 pub use share::ShareFetchPlan;
 pub use steps::ResponseRoom;
 pub use subject::RequestSubject;
+pub use txn::create_transaction_topic;
 
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::Topic;

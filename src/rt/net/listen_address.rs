@@ -15,6 +15,8 @@ pub fn listen_address(key: &str, address: &str) -> Result<SocketAddr, String> {
     let any = if Path::new(IPV6_ADDRESSES).exists() { "[::]" } else { "0.0.0.0" };
     let any = address.strip_prefix(':').map(|port| format!("{any}:{port}"));
     let address = any.as_deref().unwrap_or(address);
-    let mut found = address.to_socket_addrs().map_err(|error| format!("{key} = {address}: {error}"))?;
+    let mut found = address.to_socket_addrs().map_err(|error| {
+        format!("{key} = {address}: {error}; name an address of this machine, or 0.0.0.0 for all")
+    })?;
     found.next().ok_or_else(|| format!("{key} = {address}: no such address"))
 }

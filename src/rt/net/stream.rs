@@ -15,7 +15,7 @@ use ringlog_io::{Halves, NetError, PeerWatch, Stream};
 use socket2::SockRef;
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
@@ -358,6 +358,10 @@ impl SocketStream {
 impl Stream for SocketStream {
     fn peer(&self) -> String {
         self.socket.peer.clone()
+    }
+
+    fn local_ip(&self) -> Option<IpAddr> {
+        Some(SockRef::from(self.descriptor()).local_addr().ok()?.as_socket()?.ip().to_canonical())
     }
 
     fn watch(&self) -> Box<dyn PeerWatch> {

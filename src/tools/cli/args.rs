@@ -194,7 +194,7 @@ pub struct ClusterFlags {
     /// Number of pinned threads of each node.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub shards: u16,
-    /// Start all nodes from a named profile: balanced, dev, latency, throughput.
+    /// Start all nodes from a named profile: balanced, dev, latency, test, throughput.
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
     /// Set any configuration key on all nodes.
@@ -285,12 +285,15 @@ pub struct ConfigFlags {
     /// Read this TOML file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Start from a named profile: balanced, dev, latency, throughput.
+    /// Start from a named profile: balanced, dev, latency, test, throughput.
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
     /// Keep all files in this directory.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Keep nothing: start empty, and delete the data at the end.
+    #[arg(long)]
+    pub temporary: bool,
     /// Accept clients on this address.
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<String>,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `args`, `manual` | the commands and flags; manual pages and completion |
 //! | `sources`, `memory` | where the configuration comes from |
+//! | `temporary` | the data directory of a broker that keeps nothing |
 //! | `features` | the optional parts that this build lacks |
 //! | `logging` | the log of the process |
 //! | `pages` | the commands that print a broker's pages, and whether they ask the broker of this machine |
@@ -21,6 +22,7 @@ mod pages;
 mod pre_stop;
 mod sources;
 mod store;
+mod temporary;
 mod tuning;
 mod user;
 
@@ -111,9 +113,11 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     let mut layers = sources::layers(flags);
     let recent = RecentLog::default();
     let log = ProcessLog::begin(&layers, recent.clone());
+    let _temporary = temporary::TemporaryDir::begin(&mut layers).map_err(|problem| vec![problem])?;
     tuning::adapt_to_disk(&mut layers);
     layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
-    let conf = memory::broker_conf(layers)?;
+    let mut conf = memory::broker_conf(layers)?;
+    conf.net.own_network = sources::own_network();
     conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
     features::check(&conf)?;
     features::log_missing(&conf);
@@ -141,8 +145,7 @@ fn explain(key: Option<&str>, flags: &ConfigFlags) -> Result<(), Vec<String>> {
 #[expect(clippy::disallowed_methods, reason = "this command runs no shard")]
 fn import(file: &std::path::Path) -> Result<(), Vec<String>> {
     let text = std::fs::read(file).map_err(|error| error.to_string());
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let imported = text.and_then(|text| ringlog_conf::import_properties(&text, host.trim()));
+    let imported = text.and_then(|text| ringlog_conf::import_properties(&text, &sources::host_name()));
     let imported = imported.map_err(|error| vec![format!("{}: {error}", file.display())])?;
     print_line(&imported.config);
     eprintln!("{}", imported.report.trim_end());

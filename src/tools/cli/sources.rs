@@ -5,9 +5,49 @@
 use crate::args::ConfigFlags;
 use ringlog_commands::VARIABLES;
 use ringlog_commands::pages::DataDirFlags;
-use ringlog_conf::{ConfigLayers, ValueSource};
+use ringlog_conf::{ConfigLayers, OwnNetwork, ValueSource};
 use ringlog_rt::check_private;
 use std::path::PathBuf;
+
+/// The container images set this variable. It brings their defaults, and the variables of Kafka's images.
+const IMAGE_VARIABLE: &str = "RINGLOG_IN_IMAGE";
+
+/// The image's own value of a variable, which `KAFKA_LOG_DIRS` beats.
+const IMAGE_DATA_DIR: (&str, &str) = ("RINGLOG_DATA_DIR", "/var/lib/ringlog");
+
+fn is_in_image() -> bool {
+    std::env::var_os(IMAGE_VARIABLE).is_some_and(|value| value == "true")
+}
+
+pub(super) fn host_name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
+pub(super) fn own_network() -> OwnNetwork {
+    OwnNetwork::of(is_in_image(), &|path| std::fs::read_to_string(path).unwrap_or_default())
+}
+
+fn add_environment(layers: &mut ConfigLayers) {
+    let is_setting = |name: &str| !VARIABLES.contains(&name) && name != IMAGE_VARIABLE;
+    let texts = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
+    let mut variables: Vec<(String, String)> = texts.filter(|(name, _)| is_setting(name)).collect();
+    if is_in_image() {
+        let read = |path: &str| std::fs::read_to_string(path).map_err(|error| error.to_string());
+        layers.add_kafka_variables(&variables, &host_name(), &read);
+        if matches!(layers.value("data.dir").1, ValueSource::Environment(_)) {
+            variables.retain(|(name, value)| (name.as_str(), value.as_str()) != IMAGE_DATA_DIR);
+        }
+    } else if let Some((name, _)) =
+        variables.iter().find(|(name, _)| name.starts_with("KAFKA_") && name.ends_with("LISTENERS"))
+    {
+        // Outside of an image, these variables may be meant for an application or for Kafka's tools.
+        layers.add_hint(format!(
+            "environment variable {name} sets nothing; with {IMAGE_VARIABLE}=true, Kafka's variables apply"
+        ));
+    }
+    layers.add_environment(variables.into_iter());
+}
 
 /// Returns all layers, from lowest to highest precedence.
 pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
@@ -29,9 +69,10 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
             Err(error) => layers.add_problem(format!("--config {}: {error}", path.display())),
         }
     }
-    layers.add_environment(std::env::vars().filter(|(name, _)| !VARIABLES.contains(&name.as_str())));
+    add_environment(&mut layers);
     let named = [
         ("data.dir", "--data-dir", flags.data_dir.as_ref().map(|dir| dir.display().to_string())),
+        ("data.temporary", "--temporary", flags.temporary.then(|| "true".to_owned())),
         ("listen", "--listen", flags.listen.clone()),
         ("advertise", "--advertise", flags.advertise.clone()),
         ("process.roles", "--role", flags.role.clone()),
@@ -48,6 +89,9 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
             Some((key, value)) => layers.set(key.trim(), value.trim(), ValueSource::Flag("--set".to_owned())),
             None => layers.add_problem(format!("--set {pair}: must be KEY=VALUE")),
         }
+    }
+    if is_in_image() {
+        layers.add_image_defaults();
     }
     layers
 }

@@ -5,9 +5,10 @@ use super::replay::{Loader, Replay};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
-    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, Order, ReplyTo,
-    Semaphore, SortedMap, TopicPartition,
+    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, Order, PartitionIndex,
+    ReplyTo, Semaphore, SortedMap, TopicPartition,
 };
+use ringlog_cluster::owner_shard;
 use ringlog_io::{TimeSlice, take_turn};
 use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use ringlog_shard_context::message::{Calls, ShardMessage};
@@ -196,6 +197,17 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
 
     pub(super) fn node(&self) -> &Rc<NodeContext> {
         &self.node
+    }
+
+    /// Whether the topic exists, and all of its partitions that belong to this shard have a ready coordinator.
+    pub(super) fn has_loaded_all(&self) -> bool {
+        let (cluster, state) = (self.node.view().read(), self.state.borrow());
+        let Some(topic) = cluster.topic(M::TOPIC) else { return false };
+        let keys = (0..)
+            .zip(&topic.partitions)
+            .map(|(index, _)| TopicPartition { topic: topic.id, partition: PartitionIndex(index) });
+        keys.filter(|key| owner_shard(*key, self.node.shards()) == self.node.shard_id())
+            .all(|key| state.unavailable_error(key).is_none())
     }
 
     pub(super) fn pattern_jobs(&self) -> &Rc<Semaphore> {

@@ -86,6 +86,11 @@ impl Coordinators {
         self.node.with_outbox(|out| on_each_host!(self.close(out)));
     }
 
+    /// Whether this shard of a single broker runs all coordinators that belong to it.
+    pub fn have_loaded_all(&self) -> bool {
+        self.groups.has_loaded_all() && self.txns.has_loaded_all() && self.shares.has_loaded_all()
+    }
+
     /// The committed offsets of one group, or of all groups, without the first `skip`. Returns at most `most`.
     pub fn commits(&self, group: Option<&str>, skip: usize, most: usize) -> Vec<CommittedOffset> {
         self.groups.commits(group, skip, most)

@@ -49,13 +49,13 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn new(
-        host: Str,
+        client: Client,
         listener: &Listener,
         subject_rules: Option<Rc<SubjectRules>>,
         now: Duration,
     ) -> Self {
         Identity {
-            client: RefCell::new(Rc::new(Client::anonymous(host, &listener.name))),
+            client: RefCell::new(Rc::new(client)),
             session: listener.sasl.as_ref().map(|settings| RefCell::new(SaslSession::new(settings))),
             deadline: Cell::new(now + AUTHENTICATION_MAX),
             subject_rules: Cell::new(subject_rules),

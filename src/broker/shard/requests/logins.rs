@@ -6,9 +6,12 @@ use super::password_queue::PasswordQueue;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_lite::future::or;
+use ringlog_api::Client;
 use ringlog_base::SortedMap;
 use ringlog_base::limits::USER_BYTES_MAX;
-use ringlog_conf::{Listener, SecurityProtocol};
+use ringlog_cluster::Endpoint;
+use ringlog_conf::{Listener, PUBLISHED_KEY, SecurityProtocol};
+use ringlog_io::Stream;
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
 use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
 use ringlog_security::delegation::{IssuedTokens, TokenKeys};
@@ -65,9 +68,24 @@ impl Logins {
     }
 
     /// The identity of a client that has just connected to the listener with this number.
-    pub(super) fn new_identity(&self, host: Str, listener: usize) -> Identity {
+    pub(super) fn new_identity(&self, host: Str, stream: &dyn Stream, listener: usize) -> Identity {
         let (rules, now) = (self.subject_rules[listener].clone(), self.node.world().turn_start());
-        Identity::new(host, &self.node.conf().net.listeners[listener], rules, now)
+        let listener = &self.node.conf().net.listeners[listener];
+        let own_endpoint = self.own_endpoint(&host, stream, listener);
+        Identity::new(
+            Client { own_endpoint, ..Client::anonymous(host, &listener.name) },
+            listener,
+            rules,
+            now,
+        )
+    }
+
+    fn own_endpoint(&self, host: &str, stream: &dyn Stream, listener: &Listener) -> Option<Endpoint> {
+        let (_, port) = listener.advertised.as_ref().filter(|_| listener.follows_arrival)?;
+        let (cluster, network) = (self.node.view().read(), self.node.conf().net.own_network);
+        let published = self.node.settings(&cluster).value(PUBLISHED_KEY);
+        let (host, port) = network.address_for(host.parse().ok()?, stream.local_ip()?, *port, published);
+        Some(Endpoint { listener: listener.name.as_str().into(), host: host.as_str().into(), port })
     }
 
     /// Processes a client's SASL message.

@@ -210,7 +210,7 @@ impl Requests {
     pub fn serve(self: Rc<Self>, stream: Box<dyn Stream>, listener: usize) -> Task {
         Box::pin(async move {
             let peer = stream.peer();
-            let identity = self.logins.new_identity(host_of(&peer), listener);
+            let identity = self.logins.new_identity(host_of(&peer), &*stream, listener);
             let connection = Connection::new(peer, identity, &self.memory, &self.extra_requests);
             let has_sasl = self.node.conf().net.listeners[listener].sasl.is_some();
             let _listed = has_sasl.then(|| self.sasl_connections.add(&connection));

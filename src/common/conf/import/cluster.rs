@@ -112,10 +112,11 @@ impl Import<'_> {
         let voters: Vec<&str> = parts(self.take("controller.quorum.voters").unwrap_or_default()).collect();
         let servers: Vec<&str> =
             parts(self.take("controller.quorum.bootstrap.servers").unwrap_or_default()).collect();
-        let is_controller = self.peek("process.roles").is_none_or(|roles| roles.contains("controller"));
+        let has_both_roles =
+            self.peek("process.roles").is_none_or(|it| it.contains("controller") && it.contains("broker"));
         let own = self.peek("node.id").map(|id| format!("{id}@"));
         let own = own.and_then(|own| voters.iter().find_map(|voter| voter.strip_prefix(&own)));
-        let is_alone = is_controller && voters.len().max(servers.len()) <= 1;
+        let is_alone = has_both_roles && voters.len().max(servers.len()) <= 1;
         if is_alone {
             if voters.len().max(servers.len()) == 1 {
                 self.changed.push(

@@ -1,7 +1,9 @@
 //! Converts the `server.properties` of Apache Kafka into a configuration for Ringlog, and reports what is different.
 
 mod cluster;
+mod jaas;
 mod security;
+mod variables;
 
 use super::broker::BrokerConf;
 use super::kafka_names::{Counterpart, counterpart};
@@ -207,8 +209,8 @@ impl<'a> Import<'a> {
             Some(Counterpart::Unneeded(why)) => self.unneeded.push(format!("{name}: {why}")),
             // The report leaves out the value, which may be a password.
             Some(Counterpart::Missing(why)) => {
-                let users =
-                    if name.ends_with("sasl.jaas.config") { security::jaas_users(value) } else { Vec::new() };
+                let users = if name.ends_with("sasl.jaas.config") { jaas::read(value) } else { Vec::new() };
+                let users = Vec::from_iter(users.into_iter().flat_map(|it| it.users).map(|user| user.name));
                 let users = if users.is_empty() { String::new() } else { format!(": {}", users.join(", ")) };
                 self.missing.push(format!("{name}: {why}{users}"));
             }

@@ -109,7 +109,7 @@ impl<'a> Import<'a> {
     }
 
     /// The settings that name a third-party Java class for authentication or authorization.
-    fn foreign_guards(&self) -> Vec<String> {
+    pub(super) fn foreign_guards(&self) -> Vec<String> {
         let is_foreign = |name: &str, class: &str| match name {
             CLASS_KEY => !ACL_AUTHORIZERS.contains(&class),
             _ => {
@@ -150,22 +150,4 @@ impl<'a> Import<'a> {
             self.missing.push(format!("{name}: {why}"));
         }
     }
-}
-
-/// The names of the users in the options `user_NAME="PASSWORD"` of a JAAS configuration.
-pub(super) fn jaas_users(config: &str) -> Vec<String> {
-    // Quoted text is dropped first, so that no part of a password is taken for a name.
-    let (mut unquoted, mut quote, mut characters) = (String::new(), None, config.chars());
-    while let Some(next) = characters.next() {
-        match (quote, next) {
-            (Some(_), '\\') => drop(characters.next()),
-            (Some(open), _) if open == next => quote = None,
-            (Some(_), _) => {}
-            (None, '"' | '\'') => quote = Some(next),
-            (None, _) => unquoted.push(next),
-        }
-    }
-    let options =
-        unquoted.split_whitespace().filter_map(|option| option.strip_prefix("user_")?.split_once('='));
-    options.map(|(name, _)| name.to_owned()).collect()
 }

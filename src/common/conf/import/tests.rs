@@ -139,8 +139,7 @@ fn a_file_for_zookeeper_is_recognized() {
         ]
     );
     let unnamed = import_properties(b"broker.id=0\n", "").unwrap();
-    let open = section(&unnamed, "To do");
-    assert!(open[0].contains("set advertise or advertised.listeners"), "{open:?}");
+    assert!(section(&unnamed, "To do").is_empty(), "a single broker needs no advertised host");
 }
 
 #[test]
@@ -290,11 +289,4 @@ fn a_restriction_is_never_replaced_by_its_default() {
     assert!(
         started(&format!("{common}num.io.threads=${{env:N}}\nsasl.jaas.config=${{file:/a:b}}\n")).is_ok()
     );
-}
-
-#[test]
-fn jaas_users_are_named_without_their_passwords() {
-    let config =
-        r#"M required username="admin" user_admin="a\" user_b=c" user_alice=d user_bob='e user_f=';"#;
-    assert_eq!(security::jaas_users(config), ["admin", "alice", "bob"]);
 }

@@ -37,7 +37,9 @@ fn plan_decoded(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan 
     let kind = request.key_type;
     let create = match kind {
         GROUP if absent(OFFSETS_TOPIC) => create_topic(context, OFFSETS_TOPIC),
-        TRANSACTION if absent(TRANSACTIONS_TOPIC) => txn::create_topic(context),
+        TRANSACTION if absent(TRANSACTIONS_TOPIC) => {
+            txn::create_transaction_topic(context.conf, context.new_topic_id())
+        }
         _ => return answer(context, request),
     };
     // The internal topic is created only if the client may see at least one of the keys.

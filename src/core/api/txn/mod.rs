@@ -135,9 +135,10 @@ fn with_new_producer_id(
 }
 
 /// The command that creates `__transaction_state` with Apache Kafka's settings.
-pub(super) fn create_topic(context: &Context<'_>) -> Command {
-    let conf = &context.conf.transactions;
-    let replication_factor = context.conf.cluster.internal_replication_factor(conf.topic_replication_factor);
+#[must_use]
+pub fn create_transaction_topic(broker: &ringlog_conf::BrokerConf, id: ringlog_base::TopicId) -> Command {
+    let conf = &broker.transactions;
+    let replication_factor = broker.cluster.internal_replication_factor(conf.topic_replication_factor);
     let configs = SortedMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
         ("min.insync.replicas".to_owned(), conf.topic_min_isr.min(replication_factor).to_string()),
@@ -146,7 +147,7 @@ pub(super) fn create_topic(context: &Context<'_>) -> Command {
     ]);
     let topic = NewTopic {
         name: TRANSACTIONS_TOPIC.into(),
-        id: context.new_topic_id(),
+        id,
         partitions: conf.topic_partitions,
         replication_factor,
         assignment: SortedMap::new(),
