@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The programs need a C library that is at least as new as the one here, which is that of Debian 12.
     container: rust:1.95-bookworm
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - uses: azure/setup-helm@v4
@@ -22,8 +22,13 @@ jobs:
           version: v4.2.0
       # The checkout belongs to a user outside of the container.
       - run: git config --global --add safe.directory "$PWD"
+      - run: apt-get update && apt-get install -y --no-install-recommends g++-aarch64-linux-gnu qemu-user
+      - run: rustup target add aarch64-unknown-linux-gnu
       # The name of an image has no capitals.
-      - run: TAG="$GITHUB_REF_NAME" IMAGE="$REGISTRY/${GITHUB_REPOSITORY,,}" packaging/release
+      - run: |
+          export TAG="$GITHUB_REF_NAME" IMAGE="$REGISTRY/${GITHUB_REPOSITORY,,}"
+          ARCHITECTURE=amd64 packaging/release
+          ARCHITECTURE=arm64 packaging/release
         shell: bash
       - uses: actions/upload-artifact@v4
         with:
@@ -34,19 +39,15 @@ jobs:
     # The job `build` has compared the tag with the version.
     needs: [check, build]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     permissions:
       contents: read
       packages: write
     steps:
       - uses: actions/checkout@v4
-      - name: Build
-        run: >
-          docker build --file packaging/Containerfile --tag ringlog --build-arg SOURCE_COMMIT="${GITHUB_SHA::12}"
-          --label org.opencontainers.image.source="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
-          --label org.opencontainers.image.version="${GITHUB_REF_NAME#v}"
-          --label org.opencontainers.image.revision="$GITHUB_SHA"
-          --label org.opencontainers.image.licenses=Apache-2.0 .
+      - uses: docker/setup-buildx-action@v3
+      - name: Build for this machine
+        run: docker buildx build --load --file packaging/Containerfile --tag ringlog --build-arg SOURCE_COMMIT="${GITHUB_SHA::12}" .
       - name: Try the broker and its console
         run: |
           docker run --detach --name ringlog --publish 127.0.0.1:9644:9644 ringlog
@@ -63,10 +64,18 @@ jobs:
           # Neither a release candidate nor a correction of an older version becomes `latest`.
           newest=$(git ls-remote --tags --refs origin | grep -oE 'v[0-9]+\.[0-9]+\.[0-9]+$' | sort -V | tail -n 1)
           if [ "$newest" = "$GITHUB_REF_NAME" ]; then tags+=(latest); fi
-          for tag in "${tags[@]}"; do
-            docker tag ringlog "$image:$tag"
-            docker push "$image:$tag"
-          done
+          publish() { # SUFFIX [OPTION...]
+            local names=() tag
+            for tag in "${tags[@]}"; do names+=(--tag "$image:$tag$1"); done
+            docker buildx build --push --platform linux/amd64,linux/arm64 --file packaging/Containerfile "${names[@]}" "${@:2}" \
+              --build-arg SOURCE_COMMIT="${GITHUB_SHA::12}" \
+              --label org.opencontainers.image.source="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+              --label org.opencontainers.image.version="${GITHUB_REF_NAME#v}" \
+              --label org.opencontainers.image.revision="$GITHUB_SHA" \
+              --label org.opencontainers.image.licenses=Apache-2.0 .
+          }
+          publish ""
+          publish -test --target test
   publish:
     # The chart names the image, so the image comes first.
     needs: image
@@ -83,7 +92,7 @@ jobs:
         run: |
           awk -v version="${GITHUB_REF_NAME#v}" '$1 == "##" { on = $2 == version; next } on' CHANGELOG.md \
             | sed -E "s,\]\((docs/|README),]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/\1,g" > notes.md
-          echo "The image is \`$REGISTRY/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}\`." >> notes.md
+          echo "The image is \`$REGISTRY/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}\`. The tag of the image for tests ends in \`-test\`." >> notes.md
       - run: gh release create "$GITHUB_REF_NAME" shipped/* --verify-tag --title "Ringlog ${GITHUB_REF_NAME#v}" --notes-file notes.md
         env:
           GH_TOKEN: ${{ github.token }}

@@ -32,7 +32,7 @@ class Image:
         text = (ROOT / "packaging/Containerfile").read_text()
         last = lambda instruction: re.findall(rf"^{instruction} (.*)", text, re.MULTILINE)[-1]  # noqa: E731
         self.user = int(last("USER").split(":")[0])
-        self.environment = dict([last("ENV").split("=")])
+        self.environment = dict(pair.split("=") for pair in last("ENV").split())
         self.entrypoint, self.health_check = json.loads(last("ENTRYPOINT")), json.loads(last("HEALTHCHECK .* CMD"))
         self.command = json.loads(last("CMD"))
 
