@@ -133,8 +133,9 @@ fn records_come_back_as_they_were_written() {
         assert_eq!(cluster.expect("consume t --partition 0 --from -2 --stop-at-end", ""), input, "{codec}");
     }
     cluster.expect("produce t --partition 0 --acks 0", "unconfirmed\n");
-    let last = cluster.expect("consume t --partition 0 --from -1 -n 1", "");
-    assert_eq!(last, "unconfirmed\n");
+    wait_for("the record is committed", || {
+        (cluster.expect("consume t --partition 0 --from -1 -n 1", "") == "unconfirmed\n").then_some(())
+    });
 
     let json = cluster.expect("consume t --stop-at-end --json --from 1h", "");
     let records: Vec<Value> = json.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
