@@ -11,6 +11,8 @@ use ringlog_rt::{RtWorld, random_secret};
 use ringlog_security::sasl::{ITERATIONS_DEFAULT, ScramCredential, ScramMechanism};
 use ringlog_shard::Shard;
 use ringlog_share::STATE_TOPIC;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How long a broker of a cluster waits for the other brokers that a topic's replicas need.
@@ -20,6 +22,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A coordinator with a damaged log may never load, which must not keep producers out.
 const LOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Tells the health check whether everything is prepared, and all listeners accept clients.
+#[derive(Clone, Default)]
+pub(crate) struct Opening(Arc<AtomicBool>);
+
+impl Opening {
+    pub(crate) fn finish(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// Every shard calls this. The first shard creates the users and topics.
 ///

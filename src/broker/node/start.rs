@@ -8,8 +8,9 @@ use crate::answers::answer;
 use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
+use crate::initial::{self, Opening};
 use crate::watch::{ProcessFacts, Watch};
-use crate::{RecentLog, initial, new_users, starts};
+use crate::{RecentLog, new_users, starts};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
@@ -91,8 +92,7 @@ struct ShardContext {
     rejection: OnceLock<String>,
     service_manager: ServiceManager,
     start_barrier: StartBarrier,
-    /// Whether all listeners accept clients.
-    is_serving: Arc<AtomicBool>,
+    opening: Opening,
 }
 
 /// All shards pass this barrier before any of them writes. If startup fails earlier, for lack of memory or file
@@ -180,7 +180,7 @@ impl Node {
                 open: AtomicBool::new(false),
                 started: AtomicBool::new(false),
             },
-            is_serving: Arc::default(),
+            opening: Opening::default(),
             metrics,
             pools,
             certificates,
@@ -494,7 +494,7 @@ fn answer_operators(ctx: &ShardContext, world: &RtWorld, shard: &Shard, starts: 
         pools: ctx.pools.clone(),
         certificates: ctx.certificates.clone(),
         listeners: ctx.clients.len(),
-        is_serving: ctx.is_serving.clone(),
+        opening: ctx.opening.clone(),
         log: ctx.recent_log.clone(),
         dir: ctx.dir_watch.clone(),
         starts,
@@ -590,7 +590,7 @@ fn announce(ctx: &ShardContext) {
         text.push_str(&format!("\n  peers: {}; {role} {voters}", peer_address(ctx)));
     }
     conf.net.listeners.iter().for_each(|listener| text.push_str(&describe_listener(listener)));
-    ctx.is_serving.store(true, Ordering::Relaxed);
+    ctx.opening.finish();
     print_line(&text);
     ctx.service_manager.ready("serving");
 }

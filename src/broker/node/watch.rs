@@ -5,6 +5,7 @@ use crate::certificates::CertificateEnds;
 use crate::chronicle::Chronicle;
 use crate::clock::ClockWatch;
 use crate::dir_watch::DirWatch;
+use crate::initial::Opening;
 use crate::{RecentLog, millis};
 use ringlog_base::memory::{PoolKind, Pools};
 use ringlog_io::Runtime;
@@ -17,8 +18,6 @@ use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Time between two samples.
@@ -43,8 +42,7 @@ pub(crate) struct ProcessFacts {
     pub(crate) certificates: CertificateEnds,
     /// The number of listeners for clients.
     pub(crate) listeners: usize,
-    /// Whether the broker has prepared everything, and accepts clients.
-    pub(crate) is_serving: Arc<AtomicBool>,
+    pub(crate) opening: Opening,
     pub(crate) log: RecentLog,
     pub(crate) dir: DirWatch,
     /// The recent starts of this node.
@@ -223,10 +221,7 @@ impl Watch {
             spare_bytes: self.tables.shard.journal_spare_bytes.get(),
         });
         let Some(process) = &self.process else { return found };
-        if process.listeners > 0
-            && !process.is_serving.load(Ordering::Relaxed)
-            && !found.contains(&Condition::Starting)
-        {
+        if process.listeners > 0 && !process.opening.is_done() && !found.contains(&Condition::Starting) {
             found.push(Condition::Starting);
         }
         for (_, (kind, name)) in

@@ -133,7 +133,11 @@ impl Copier {
                     tombstones_after_ms,
                 };
                 entry.stop = partition.stop.clone().map(Problem::stop);
-                entry.set_active(mirrored.phase.is_fetching() && partition.stop.is_none());
+                let is_active = mirrored.phase.is_fetching() && partition.stop.is_none();
+                if std::mem::replace(&mut entry.is_active, is_active) && !is_active {
+                    (entry.source, entry.paused_until, entry.failures, entry.problem) =
+                        (None, Duration::ZERO, 0, None);
+                }
                 if entry.is_active && entry.source.is_none() {
                     self.lookup_due.notify();
                 }

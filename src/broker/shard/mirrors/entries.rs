@@ -64,12 +64,6 @@ impl Entry {
         }
     }
 
-    pub(super) fn set_active(&mut self, is_active: bool) {
-        if std::mem::replace(&mut self.is_active, is_active) && !is_active {
-            (self.source, self.paused_until, self.failures, self.problem) = (None, Duration::ZERO, 0, None);
-        }
-    }
-
     pub(super) fn is_quiet(&self) -> bool {
         self.quiet_in.is_some()
     }
