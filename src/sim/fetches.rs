@@ -106,7 +106,7 @@ impl SessionConsumer {
 fn a_session_notices_every_change_of_a_quiet_partition() {
     const PARTITIONS: usize = 6;
     const RECORDS: i64 = 60;
-    Seeds::new(12, 300).run(|seed| {
+    Seeds::new(12, 1000).run(|seed| {
         let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
         let batch = BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(b"x")).build();
         let produce = async {
