@@ -10,7 +10,11 @@ impl ConfigLayers {
     /// Fills in the settings that no other layer has. Call this last.
     pub fn add_image_defaults(&mut self) {
         let is_free = |layers: &Self, name: &str| layers.value(name).1 == ValueSource::Default;
-        if is_free(self, "listen") && is_free(self, "listeners") {
+        // Only a single broker can listen on all addresses without naming its own.
+        let has_address = is_free(self, "peer.listen")
+            || !is_free(self, "advertise")
+            || !is_free(self, "advertised.listeners");
+        if has_address && is_free(self, "listen") && is_free(self, "listeners") {
             self.set("listen", "0.0.0.0:9092", ValueSource::Image);
         }
         if !is_free(self, CLASS_KEY) && self.value(ALLOW_KEY).1 == ValueSource::Image {
@@ -43,6 +47,17 @@ mod tests {
         layers.add_image_defaults();
         let mut net = BrokerConf::check(layers, 1 << 30).unwrap().net;
         (net.listeners.remove(0).listen, net.admin_listen.unwrap().local_clients)
+    }
+
+    /// The chart's job for a restore has such a configuration.
+    #[test]
+    fn a_node_of_a_cluster_listens_on_all_addresses_only_with_an_advertised_one() {
+        let mut layers = ConfigLayers::default();
+        for (name, listen) in [("peer.listen", "127.0.0.1:9092"), ("advertise", "0.0.0.0:9092")] {
+            layers.set(name, "h:1", ValueSource::Flag("--set".into()));
+            layers.add_image_defaults();
+            assert_eq!(layers.value("listen").0, listen);
+        }
     }
 
     #[test]
