@@ -149,6 +149,22 @@ fn a_broker_that_keeps_stalling_delays_nobody_for_long() {
     });
 }
 
+/// The followers' connections to the old process stay silent for seconds, which says nothing about the new one.
+#[test]
+fn a_broker_that_returns_soon_after_a_power_cut_is_not_demoted() {
+    Seeds::new(4, 40).run(|seed| {
+        run(seed, PARTITIONS, async |cluster, _| {
+            cluster.exec.sleep(5 * SECOND).await;
+            let node = &cluster.nodes[leaders(cluster, 1).await[0].0 as usize - 1];
+            node.end_now(ProcessEnd::PowerCut);
+            cluster.exec.sleep(cluster.exec.micros(100_000, 1_500_000)).await;
+            node.launch();
+            cluster.exec.sleep(12 * SECOND).await;
+            assert!(is_ready(node));
+        });
+    });
+}
+
 #[test]
 fn the_last_broker_keeps_serving_if_the_others_are_down() {
     run(0, PARTITIONS, async |cluster, _| {

@@ -4,8 +4,8 @@ use super::Peers;
 use super::introduction::{Caller, CallerStep};
 use super::link::{Call, CallResult, PeerLink, SentFetch};
 use futures_lite::future::or;
-use ringlog_base::NodeId;
 use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
+use ringlog_base::{BrokerEpoch, NodeId};
 use ringlog_cluster::{BrokerEntry, StuckFetch};
 use ringlog_io::{Encryption, FrameReader, FrameWriter, Halves, NetError};
 use ringlog_metrics::incidents::IncidentKind;
@@ -241,12 +241,14 @@ impl Peers {
             self.time_out(ping_at.map_or(PING_INTERVAL, |at| at.saturating_sub(world.mono()))).await;
             let now = world.mono();
             let silence = now.saturating_sub(link.silent_since().unwrap_or(now));
-            let is_stuck = has_pinged && silence >= STUCK;
+            // After a power cut, a connection to the old process stays silent. That must not count against the new process.
+            let is_outdated = silence >= PING_INTERVAL && link.peer_epoch() != self.epoch_of(to);
+            let is_stuck = has_pinged && silence >= STUCK && !is_outdated;
             if link.set_stuck(is_stuck) || is_stuck {
                 self.report_stuck(to, lane, is_stuck);
             }
             has_pinged = silence >= PING_INTERVAL;
-            if silence >= silence_max + self.node.slack() {
+            if is_outdated || silence >= silence_max + self.node.slack() {
                 self.note_error(IncidentKind::PeerInterrupted, to, NO_REPLY);
                 link.close_if_silent(now, Duration::ZERO);
                 self.fail_fetches(&link, PeerError::TimedOut);
@@ -256,6 +258,10 @@ impl Peers {
                 let _ = link.begin(&self.ping(), now);
             }
         }
+    }
+
+    fn epoch_of(&self, broker: NodeId) -> Option<BrokerEpoch> {
+        self.node.view().read().broker(broker).map(|it| it.epoch)
     }
 
     /// Tells the first shard whether the fetches from a leader are stuck. Lanes without fetches are ignored.
@@ -294,6 +300,7 @@ impl Peers {
         let mut failed: Option<(Duration, Duration)> = None;
         loop {
             link.wait_for_call().await;
+            link.set_peer_epoch(self.epoch_of(to));
             let error = match self.connect(to).await {
                 Ok((reader, writer)) => {
                     if failed.take().is_some() {
@@ -311,7 +318,7 @@ impl Peers {
                     let since =
                         failed.filter(|(_, last)| now < *last + STUCK).map_or(now, |(first, _)| first);
                     failed = Some((since, now));
-                    if now >= since + STUCK {
+                    if now >= since + STUCK && link.peer_epoch() == self.epoch_of(to) {
                         self.report_stuck(to, lane, true);
                     }
                     if self.is_expected(to) {

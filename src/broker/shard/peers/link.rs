@@ -1,9 +1,9 @@
 //! The calls on one connection to another node: requests to send, and calls that wait for replies.
 
 use bytes::Bytes;
-use ringlog_base::SortedMap;
 use ringlog_base::limits::PEER_CALLS_MAX;
 use ringlog_base::notify::{Notify, OneShot};
+use ringlog_base::{BrokerEpoch, SortedMap};
 use ringlog_peer::{
     PeerReply, PeerRequest, PeerRequestKind, ReplicaFetchReply, UNCONFIRMED, read_reply, write_request,
 };
@@ -51,6 +51,8 @@ pub(super) struct PeerLink {
     fetches: RefCell<VecDeque<(i32, SentFetch)>>,
     /// Whether the fetches were last reported as stuck.
     is_stuck: Cell<bool>,
+    /// The epoch that the other broker had when the last connection was begun.
+    peer_epoch: Cell<Option<BrokerEpoch>>,
     next: Cell<i32>,
     /// Until this time calls fail at once with this error, and no connection is attempted.
     failing_until: Cell<Option<(Duration, PeerError)>>,
@@ -105,6 +107,14 @@ impl PeerLink {
     /// Since when the response to a fetch has been due while nothing has arrived. The time may be in the future.
     pub(super) fn silent_since(&self) -> Option<Duration> {
         Some(self.fetches.borrow().front()?.1.due.max(self.heard_at()))
+    }
+
+    pub(super) fn peer_epoch(&self) -> Option<BrokerEpoch> {
+        self.peer_epoch.get()
+    }
+
+    pub(super) fn set_peer_epoch(&self, epoch: Option<BrokerEpoch>) {
+        self.peer_epoch.set(epoch);
     }
 
     /// Returns the earlier value.

@@ -144,7 +144,8 @@ impl Examiner {
     fn record(&mut self, id: NodeId, epoch: BrokerEpoch, now: Duration) -> &mut Record {
         let record = self.records.entry(id).or_insert_with(|| Record::new(epoch, now));
         if record.epoch != epoch {
-            *record = Record::new(epoch, now);
+            // A new process may be in service before any tick has seen it fenced.
+            *record = Record { settled_at: now + SETTLING, ..Record::new(epoch, now) };
         }
         record
     }
