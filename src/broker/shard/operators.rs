@@ -115,7 +115,7 @@ impl Shard {
         Command::CreateTopic { topic, validate_only: false }
     }
 
-    /// Whether this shard of a single broker runs all coordinators that belong to it.
+    /// Whether this shard has loaded all its coordinators. Only meaningful on a single broker.
     #[must_use]
     pub fn has_loaded_coordinators(&self) -> bool {
         self.0.coordinators.have_loaded_all()

@@ -28,7 +28,7 @@ pub struct Client {
     pub host: Str,
     /// The name of the listener that the client connected to.
     pub listener: Str,
-    /// The address that this client is told for a single broker without an advertised host.
+    /// The address to advertise to this client. Set only on a single broker that has no advertised host configured.
     pub own_endpoint: Option<Endpoint>,
     pub principal: Principal,
     /// Whether it has authenticated by a delegation token.

@@ -167,7 +167,7 @@ impl ReadOp {
 #[derive(Clone, Copy, Debug)]
 pub struct QuietPartition {
     pub partition: TopicPartition,
-    /// The read that is left out.
+    /// The read that the session skips while the partition is quiet.
     pub op: ReadOp,
     pub high_watermark: Offset,
     pub log_start_offset: Offset,

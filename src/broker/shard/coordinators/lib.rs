@@ -86,7 +86,7 @@ impl Coordinators {
         self.node.with_outbox(|out| on_each_host!(self.close(out)));
     }
 
-    /// Whether this shard of a single broker runs all coordinators that belong to it.
+    /// Whether this shard has loaded all its coordinators. Only meaningful on a single broker.
     pub fn have_loaded_all(&self) -> bool {
         self.groups.has_loaded_all() && self.txns.has_loaded_all() && self.shares.has_loaded_all()
     }

@@ -303,7 +303,7 @@ impl Partition {
         }
     }
 
-    /// Has a shard told of the next change. Returns false, and does nothing, if the read would already get another reply.
+    /// Subscribes a shard to the next change. Returns false, and does nothing, if the partition has changed since the read.
     pub(crate) fn watch(
         &mut self,
         shard: ShardId,

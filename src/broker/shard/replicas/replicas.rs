@@ -209,7 +209,7 @@ impl Replicas {
         table.0.insert(partition.key(), partition);
     }
 
-    /// Has a shard told of the next change of each partition. A partition that has already changed is reported at once.
+    /// Subscribes a shard to the next change of each partition. A partition that has already changed is reported at once.
     pub fn watch(&self, shard: ShardId, partitions: &[QuietPartition], out: &mut Outbox) {
         self.change(out, |table, pending| {
             for quiet in partitions {

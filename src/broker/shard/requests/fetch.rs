@@ -321,7 +321,7 @@ impl Fetches {
             then,
             rounds: FetchRounds::new(waiting, self.node.shards(), reads),
             session_id,
-            // The request may have paused since its plan was made.
+            // A quiet partition may have changed between planning this fetch and running it.
             lacks_partitions: may_wait && session_id.is_some_and(|id| sessions.borrow().is_woken(id)),
             rotated,
             min_bytes,
@@ -356,7 +356,7 @@ impl Fetches {
         self.earlier_deadline.notify();
     }
 
-    /// Has the fetch of a session planned again, because a quiet partition has changed. The fetch goes on with a message
+    /// Replans a session's fetch, because a quiet partition has changed. The fetch resumes in a message
     /// of its own, so that an append which wakes thousands of sessions doesn't hold up the shard.
     pub(super) fn wake_session(&self, session_id: i32, out: &mut Outbox) {
         let Table { sets, of_sessions, .. } = &mut *self.table.borrow_mut();
