@@ -74,7 +74,7 @@ impl LogOwner for Owner {
     fn handle(self: Rc<Self>, event: StorageEvent<'_>) {
         match event {
             StorageEvent::Durable { ends, .. } => self.waiting.update(|waiting| waiting - ends.len()),
-            StorageEvent::Sealed(_) | StorageEvent::Space { .. } => {}
+            StorageEvent::Sealed(_) | StorageEvent::Moved { .. } => {}
             event => panic!("the disk is in trouble: {event:?}"),
         }
     }
@@ -110,7 +110,7 @@ async fn start(
     was_clean: bool,
 ) -> LogStorage {
     let conf = StorageConf { was_clean, ..StorageConf::standalone(dir.join("log")) };
-    let reserve = Reserve::new(world.shared(), dir, conf.journal_bytes);
+    let reserve = Reserve::new(world.shared(), world.files().clone(), dir, conf.journal_bytes);
     let (metrics, disk) = (Arc::default(), SharedDisk::new(1));
     let storage = LogStorage::new(StorageSetup { world: world.shared(), conf, metrics, reserve, disk });
     let weak = Rc::downgrade(owner);

@@ -61,6 +61,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions refuse writes with acks=all, because too few replicas are in sync."
+      - alert: RinglogLogDirDown
+        expr: ringlog_log_dir_up == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The log directory {{ $labels.dir }} of {{ $labels.instance }} has failed, is missing or hangs."
       - alert: RinglogBrokerFenced
         expr: sum by (cluster) (ringlog_cluster_brokers_fenced) > 0
         for: 5m
@@ -75,12 +81,12 @@ groups:
           summary: "{{ $value }} partitions have a replica that isn't in sync."
       - alert: RinglogDiskFullWithinADay
         expr: |
-          predict_linear(ringlog_disk_free_bytes[6h], 86400) < 0
-          and ringlog_disk_free_bytes / (ringlog_disk_size_bytes > 0) < 0.5
+          predict_linear(ringlog_log_dir_free_bytes[6h], 86400) < 0
+          and ringlog_log_dir_free_bytes / (ringlog_log_dir_size_bytes > 0) < 0.5
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day, if it goes on like this."
+          summary: "The disk with {{ $labels.dir }} of {{ $labels.instance }} will be full within a day, if it goes on like this."
       - alert: RinglogFileDescriptors
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) ringlog_build_info
         for: 5m

@@ -52,7 +52,9 @@ resources:
   cpuLimit: ""
 
 storage:
-  # To raise it later, see "Grow the volumes" in docs/kubernetes.md.
+  # The number of volumes of each broker. To change it later, see "Several volumes" in docs/kubernetes.md.
+  volumes: 1
+  # The size of each volume. To raise it later, see "Grow the volumes" in docs/kubernetes.md.
   size: 100Gi
   # Empty: the default class.
   className: ""

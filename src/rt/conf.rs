@@ -48,6 +48,8 @@ pub struct RtConf {
     /// The directory of all files, created if missing. Paths passed to `ringlog_io::Files` are relative to it. Empty for a
     /// process that uses no files: nothing is created or probed then.
     pub data_dir: PathBuf,
+    /// Further directories, each on a disk of its own (`RtWorld::files_in`).
+    pub more_dirs: Vec<PathBuf>,
     /// Whether one flush covers a single file or the whole file system. `None` chooses by the type of the file system.
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
@@ -95,6 +97,7 @@ impl RtConf {
             idle_tick: Duration::from_millis(100),
             precise_timers: false,
             data_dir: data_dir.into(),
+            more_dirs: Vec::new(),
             flush_scope: None,
             file_memory_bytes: FILE_MEMORY_BYTES,
             prefault_bytes_max: 0,

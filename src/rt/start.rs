@@ -8,7 +8,7 @@
 use super::clock::ProcessClock;
 use super::conf::RtConf;
 use super::dir_lock::LOCK_FILE;
-use super::files::Deleter;
+use super::files::{Anchor, Deleter, PreparedDir};
 use super::memory::ArenaMap;
 use super::net::{NetLimits, TlsClientConfig};
 use super::ring_access::RingRefusal;
@@ -135,9 +135,8 @@ impl std::error::Error for StartError {}
 #[derive(Clone)]
 pub(super) struct PreparedConf {
     pub(super) clock: ProcessClock,
-    pub(super) data_dir: PathBuf,
-    pub(super) deleter: Arc<Deleter>,
-    pub(super) flush_scope: FlushScope,
+    /// `RtConf::data_dir`, and then `RtConf::more_dirs`.
+    pub(super) dirs: Vec<PreparedDir>,
     pub(super) file_memory_bytes: usize,
     pub(super) receive_memory: Arc<Pool>,
     pub(super) prefault_bytes_max: usize,
@@ -160,14 +159,23 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         return Err(StartError::Descriptors { limit, needed });
     }
     grow_descriptor_table(limit);
-    let no_files = conf.data_dir.as_os_str().is_empty();
-    let data_dir = if no_files { PathBuf::new() } else { probe_data_dir(&conf.data_dir)? };
-    let flush_scope = conf.flush_scope.unwrap_or_else(|| flush_scope(&data_dir));
+    let prepare_dir = |path: &PathBuf| {
+        let path = if path.as_os_str().is_empty() { PathBuf::new() } else { probe_data_dir(path)? };
+        let descriptors = limit / (1 + conf.more_dirs.len() as u64);
+        Ok(PreparedDir {
+            deleter: Arc::new(Deleter::new(path.clone(), descriptors, conf.stop.clone())),
+            flush_scope: conf.flush_scope.unwrap_or_else(|| flush_scope(&path)),
+            anchor: if conf.more_dirs.is_empty() { None } else { Anchor::of(&path.join(LOCK_FILE)) },
+            path,
+        })
+    };
     Ok(PreparedConf {
         clock: ProcessClock::start(),
-        deleter: Arc::new(Deleter::new(data_dir.clone(), limit, conf.stop.clone())),
-        data_dir,
-        flush_scope,
+        dirs: [&conf.data_dir]
+            .into_iter()
+            .chain(&conf.more_dirs)
+            .map(prepare_dir)
+            .collect::<Result<_, _>>()?,
         file_memory_bytes: conf.file_memory_bytes,
         receive_memory: conf.receive_memory.clone(),
         prefault_bytes_max: conf.prefault_bytes_max,

@@ -3,7 +3,7 @@
 use super::blocking::BlockingThread;
 use super::clock::{ProcessClock, RunQueueClock, random_secret, random_seed, thread_cpu_time};
 use super::executor::{self, BoxedTask};
-use super::files::{DirectFiles, DirectFilesSetup};
+use super::files::DirectFiles;
 use super::local::{Latch, yield_now};
 use super::memory::Arena;
 use super::net::{NetShard, TlsClientConfig};
@@ -27,6 +27,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How long an ending shard waits for the calls on several disks, of which one may hang.
+const HUNG_DISK_PATIENCE: Duration = Duration::from_secs(2);
+
 /// One shard's access to the machine: clock, randomness, files, network and tasks. Cheap to clone; never leaves its
 /// shard.
 #[derive(Clone)]
@@ -43,7 +46,7 @@ struct Inner {
     random: RefCell<Random>,
     ring: Rc<Ring>,
     timers: Rc<SleepTimers>,
-    blocking: Rc<BlockingThread>,
+
     /// Resolves host names.
     resolver: BlockingThread,
     names: super::net::KnownNames,
@@ -54,8 +57,10 @@ struct Inner {
     short_jobs: BlockingThread,
     long_jobs: BlockingThread,
     trimmer: Option<Arc<super::memory::HeapTrimmer>>,
+    /// The files of the first directory. All directories share its memory.
     files: DirectFiles,
-    /// The same files as a trait object.
+    all_files: Vec<DirectFiles>,
+    /// `files` as a trait object.
     shared_files: Files,
     net: Rc<NetShard>,
     metrics: Arc<RuntimeMetrics>,
@@ -96,7 +101,7 @@ impl RtWorld {
             Ring::on_epoll(Arc::clone(&waker))
         };
         let ring = ring.map_err(StartError::Ring)?;
-        let blocking = Rc::new(BlockingThread::new("blocking", Arc::clone(&waker)));
+
         let resolver = BlockingThread::new("names", Arc::clone(&waker));
         let computing = BlockingThread::with_low_priority("computing", Arc::clone(&waker));
         let metrics = Arc::clone(&conf.metrics.of(usize::from(shard.0)).runtime);
@@ -107,14 +112,8 @@ impl RtWorld {
             most => Arena::with_prefault(conf.file_memory_bytes, most),
         };
         conf.arena_map.register(shard, arena.range(), Arc::clone(arena.splice_marks()));
-        let files = DirectFiles::new(DirectFilesSetup {
-            dir: conf.data_dir.clone(),
-            flush_scope: conf.flush_scope,
-            ring: Rc::clone(&ring),
-            blocking: Rc::clone(&blocking),
-            deleter: Arc::clone(&conf.deleter),
-            arena,
-        });
+        let all_files = DirectFiles::for_each_dir(&conf.dirs, &ring, &arena, &waker);
+        let files = all_files[0].clone();
         conf.stop.add_shard(&waker.tick_trigger());
         Ok(RtWorld {
             inner: Rc::new(Inner {
@@ -125,7 +124,6 @@ impl RtWorld {
                 random: RefCell::new(Random::new(random_seed())),
                 ring,
                 timers,
-                blocking,
                 resolver,
                 names: super::net::KnownNames::default(),
                 computing,
@@ -134,6 +132,7 @@ impl RtWorld {
                 trimmer: conf.trimmer.clone(),
                 shared_files: Rc::new(files.clone()),
                 files,
+                all_files,
                 net: Rc::new(net),
                 metrics,
                 peer_tls: conf.peer_tls.clone(),
@@ -167,6 +166,12 @@ impl RtWorld {
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.inner.shard
+    }
+
+    /// The files of a directory. Index 0 is `RtConf::data_dir`, and `RtConf::more_dirs` follow.
+    #[must_use]
+    pub fn files_in(&self, dir: usize) -> Files {
+        Rc::new(self.inner.all_files[dir].clone())
     }
 
     /// Gives `start` a function that any thread may call, and waits for the function's argument. The wakers of a shard's
@@ -322,9 +327,9 @@ impl RtWorld {
         let messages = (inner.exchange)();
         let completions = inner.ring.reap() > 0;
         let timers = inner.timers.wake_due(now) > 0;
-        let helpers =
-            [&*inner.blocking, &inner.resolver, &inner.computing, &inner.short_jobs, &inner.long_jobs];
-        let calls = helpers.into_iter().filter(|thread| thread.deliver_results()).count() > 0;
+        let helpers = [&inner.resolver, &inner.computing, &inner.short_jobs, &inner.long_jobs];
+        let helpers = inner.all_files.iter().map(DirectFiles::blocking).chain(helpers);
+        let calls = helpers.filter(|thread| thread.deliver_results()).count() > 0;
         let connections = inner.net.accept_queues().receive();
         let handshakes = inner.net.call_handshakes();
         if messages || completions || connections {
@@ -360,8 +365,17 @@ impl RtWorld {
             }
             self.inner.timers.sleep(Duration::from_millis(2)).await;
         }
-        // The blocking thread works in order: when this call returns, all earlier ones have finished.
-        self.inner.blocking.run(|| ()).await;
+        // A blocking thread works in order: when this call returns, all earlier ones have finished.
+        let finished = async {
+            for files in &self.inner.all_files {
+                files.blocking().run(|| ()).await;
+            }
+        };
+        if self.inner.all_files.len() == 1 {
+            finished.await;
+        } else {
+            futures_lite::future::or(finished, self.inner.timers.sleep(HUNG_DISK_PATIENCE)).await;
+        }
     }
 
     /// Wraps a future so that its polls are counted. The driver uses the count to detect that the shard is idle.

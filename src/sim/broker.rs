@@ -1,7 +1,8 @@
-//! A simulated broker: shards that share a disk, in a process that can be started, killed and restarted.
+//! A simulated broker: shards that share their disks, in a process that can be started, killed and restarted.
 
 use super::disk::{Disk, DiskFault, ROOT};
 use super::exec::{Exec, TaskGroup};
+use super::mounts::{Mounted, Volume, mount};
 use super::net::{BrokerEnd, ClientEnd, Host, Network};
 use super::objects::Bucket;
 use super::world::{SimMesh, SimRuntime};
@@ -11,10 +12,11 @@ use ringlog_base::memory::Pools;
 use ringlog_base::{BrokerEpoch, SortedMap, SortedSet, TopicPartition};
 use ringlog_conf::BrokerConf;
 use ringlog_conf::loggers::LogLevels;
-use ringlog_io::{FlushScope, World};
+use ringlog_io::World;
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
+use ringlog_metrics::dirs::LogDirs;
 use ringlog_metrics::{ShardMetrics, ShardTables};
-use ringlog_shard::{ReplicaFacts, Shard, ShardMessage, ShardSetup};
+use ringlog_shard::{DirSetup, ReplicaFacts, Shard, ShardMessage, ShardSetup};
 use ringlog_storage::SharedDisk;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::PathBuf;
@@ -41,11 +43,14 @@ pub enum ProcessEnd {
     Stop,
 }
 
-/// One node: its disk and its process.
+/// One node: its disks and its process.
 pub struct SimNode {
     exec: Exec,
     network: Network,
-    disk: Disk,
+    /// The disk at each mount point of the next process.
+    pub volumes: RefCell<Vec<Option<Rc<Volume>>>>,
+    /// The disks of the process that runs now, or ran last.
+    mounted: RefCell<Option<Mounted>>,
     conf: Rc<BrokerConf>,
     /// The number of shards of the next process.
     pub shards: Cell<u16>,
@@ -102,11 +107,12 @@ impl SimNode {
         if conf.journal_bytes == u64::MAX {
             conf.journal_bytes = JOURNAL_BYTES;
         }
-        let scope = if exec.chance(50) { FlushScope::Device } else { FlushScope::File };
+
         Rc::new(SimNode {
             exec: exec.clone(),
             network: network.clone(),
-            disk: Disk::new(exec.clone(), scope),
+            volumes: RefCell::new(vec![Some(Volume::new(exec, false))]),
+            mounted: RefCell::default(),
             conf: Rc::new(conf),
             shards: Cell::new(shards),
             bucket: OnceCell::new(),
@@ -168,14 +174,18 @@ impl SimNode {
     }
 
     fn serve(&self, shards: Vec<Shard>) {
-        self.disk.take_journal_reads();
+        self.take_journal_reads();
         *self.running.borrow_mut() = shards;
+    }
+
+    fn take_journal_reads(&self) -> u64 {
+        self.disks().iter().map(Disk::take_journal_reads).sum()
     }
 
     /// How often the node has read unsorted batches from the disk while it served.
     pub fn backlog_reads(&self) -> u64 {
         if !self.running.borrow().is_empty() {
-            self.backlog_reads.update(|count| count + self.disk.take_journal_reads());
+            self.backlog_reads.update(|count| count + self.take_journal_reads());
         }
         self.backlog_reads.get()
     }
@@ -194,7 +204,10 @@ impl SimNode {
             for shard in shards.iter().rev() {
                 if let Err(why) = shard.start().await {
                     // The fault that has made the disk fail ends the process in a moment.
-                    return assert!(node.disk.has_fault(), "the start has failed on a sound disk: {why}");
+                    return assert!(
+                        node.disks().iter().any(Disk::has_fault),
+                        "the start has failed on a sound disk: {why}"
+                    );
                 }
             }
             for shard in &shards {
@@ -224,19 +237,24 @@ impl SimNode {
     fn create_shards(&self) -> Vec<Shard> {
         let group = self.network.next_process();
         self.process.set(group);
-        let clean_epoch = self.clean_epoch.take();
+        let mounted = mount(&self.exec, &self.volumes.borrow(), self.shards.get());
+        let clean_epoch = self.clean_epoch.take().filter(|_| mounted.was_clean);
+        *self.mounted.borrow_mut() = Some(mounted.clone());
         let world = || {
             Rc::new(SimRuntime {
                 exec: self.exec.clone(),
                 group,
-                disk: Rc::new(self.disk.clone()),
+                disk: Rc::new(mounted.used[0].0.disk.clone()),
                 network: self.network.clone(),
                 host: self.host(),
             })
         };
         let meshes = SimMesh::of(&self.exec, self.shards.get()).into_iter();
-        let shared = (self.conf.memory.new_pools(), SharedDisk::new(self.shards.get()));
-        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, shared.clone())).collect()
+        let (pools, loads): (_, Vec<_>) = (
+            self.conf.memory.new_pools(),
+            mounted.used.iter().map(|_| SharedDisk::new(self.shards.get())).collect(),
+        );
+        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, (pools.clone(), &mounted, &loads))).collect()
     }
 
     fn shard(
@@ -244,9 +262,14 @@ impl SimNode {
         world: World,
         mesh: SimMesh<ShardMessage>,
         clean_epoch: Option<BrokerEpoch>,
-        (pools, disk): (Pools, SharedDisk),
+        (pools, mounted, loads): (Pools, &Mounted, &[SharedDisk]),
     ) -> Shard {
         let tables = ShardTables::default();
+        let dir = |((volume, is_new), load): (&(Rc<Volume>, bool), &SharedDisk)| DirSetup {
+            files: Rc::new(volume.disk.clone()),
+            disk: load.clone(),
+            is_new: *is_new,
+        };
         self.metrics.borrow_mut().push(tables.shard.clone());
         Shard::new(ShardSetup {
             world,
@@ -257,18 +280,16 @@ impl SimNode {
                 endpoints: advertised_endpoints(&self.conf.net.listeners),
                 peer: self.conf.cluster.peer_advertised.as_str().into(),
                 rack: None,
-                log_dir: "data".into(),
-                space: Cell::new((-1, -1)),
+                log_dirs: mounted.state.clone(),
                 log: Rc::new(RefCell::new(LogLevels::default())),
             },
-            data_dir: PathBuf::from(ROOT),
+            dirs: mounted.used.iter().zip(loads).map(dir).collect(),
             cluster_id: self.conf.cluster_id.clone().unwrap_or_else(|| "simulated".to_owned()),
             peer_secrets: None,
             token_verifiers: SortedMap::new(),
             objects: self.bucket.get().map(|it| Box::new(it.clone()) as _),
             clean_epoch,
             pools,
-            disk,
             tables,
         })
     }
@@ -292,30 +313,35 @@ impl SimNode {
         Some(client)
     }
 
-    /// The partitions that have a log on the node's disk.
+    /// The partitions that have a log on the node's disks.
     #[must_use]
     pub fn logs(&self) -> SortedSet<TopicPartition> {
-        self.disk.partitions()
+        let all: Vec<_> = self.disks().iter().flat_map(Disk::partitions).collect();
+        let distinct: SortedSet<_> = all.iter().copied().collect();
+        assert_eq!(all.len(), distinct.len(), "node {} has a log on two disks", self.id());
+        distinct
     }
 
     /// Damages the batches in some segment file. The node has to write that segment again.
     pub fn damage_segment(self: &Rc<Self>) -> ExpectedRepair {
-        let path = self.random_log_file(".seg");
-        self.disk.damage_beyond(&path, SEGMENT_HEADER_BYTES);
+        let (disk, path) = self.random_log_file(".seg");
+        disk.damage_beyond(&path, SEGMENT_HEADER_BYTES);
         self.expect_repair(path, |metrics| metrics.repaired_segments_total.get())
     }
 
     /// Damages the checkpoint of some log. The next process has to give up the log, which it then copies again.
     pub fn damage_checkpoint(self: &Rc<Self>) -> ExpectedRepair {
-        let path = self.random_log_file(CHECKPOINT_FILE_NAME);
-        self.disk.damage_end(&path);
+        let (disk, path) = self.random_log_file(CHECKPOINT_FILE_NAME);
+        disk.damage_end(&path);
         self.expect_repair(path, |metrics| metrics.damage_found_total.get())
     }
 
     /// Draws a file with this ending from the logs that aren't set aside.
-    fn random_log_file(&self, ending: &str) -> PathBuf {
-        let mut paths = self.disk.files_ending_in(ending);
-        paths.retain(|path| path.parent().is_some_and(|dir| dir.extension().is_none()));
+    fn random_log_file(&self, ending: &str) -> (Disk, PathBuf) {
+        let of_disk =
+            |disk: Disk| disk.files_ending_in(ending).into_iter().map(move |path| (disk.clone(), path));
+        let mut paths: Vec<_> = self.disks().into_iter().flat_map(of_disk).collect();
+        paths.retain(|(_, path)| path.parent().is_some_and(|dir| dir.extension().is_none()));
         assert!(!paths.is_empty(), "node {} has no {ending} to damage", self.id());
         paths.swap_remove(usize::try_from(self.exec.below(paths.len() as u64)).expect("an index"))
     }
@@ -330,9 +356,31 @@ impl SimNode {
         self.metrics.borrow().iter().map(|metrics| counter(metrics)).sum()
     }
 
-    #[cfg(test)]
-    pub(super) fn disk(&self) -> &Disk {
-        &self.disk
+    /// The disks at the mount points.
+    pub(super) fn disks(&self) -> Vec<Disk> {
+        self.volumes.borrow().iter().flatten().map(|it| it.disk.clone()).collect()
+    }
+
+    /// The disk at the first mount point.
+    pub(super) fn disk(&self) -> Disk {
+        self.disks().swap_remove(0)
+    }
+
+    /// Gives the next process more disks.
+    pub(super) fn add_disks(&self, count: u64) {
+        self.volumes.borrow_mut().extend((0..count).map(|_| Some(Volume::new(&self.exec, false))));
+    }
+
+    /// One of the disks. A node with one disk draws no random number.
+    fn any_disk(&self) -> Disk {
+        let mut disks = self.disks();
+        let index = if disks.len() == 1 { 0 } else { self.exec.below(disks.len() as u64) };
+        disks.swap_remove(usize::try_from(index).expect("an index"))
+    }
+
+    /// The state of the directories of the process that runs now, or ran last.
+    pub(super) fn log_dirs(&self) -> Arc<LogDirs> {
+        self.mounted.borrow().as_ref().expect("the node has started").state.clone()
     }
 
     pub(super) fn conf(&self) -> &BrokerConf {
@@ -347,22 +395,22 @@ impl SimNode {
 
     /// Fills the disk for a while.
     pub fn fill_disk(&self) {
-        self.disk.inject_fault(self.exec.below(20), DiskFault::Full(1 + self.exec.below(6)));
+        self.any_disk().inject_fault(self.exec.below(20), DiskFault::Full(1 + self.exec.below(6)));
     }
 
     /// Lets the disk hang until `clear_disk_fault` is called.
     pub fn stall_disk(&self) {
-        self.disk.inject_fault(0, DiskFault::Stalls);
+        self.disk().inject_fault(0, DiskFault::Stalls);
     }
 
     /// Makes every read of a file take this much longer.
     pub fn slow_down_reads(&self, time: Duration) {
-        self.disk.slow_down_reads(time);
+        self.disks().iter().for_each(|disk| disk.slow_down_reads(time));
     }
 
     /// Makes every flush take this much longer.
     pub fn slow_down_flushes(&self, time: Duration) {
-        self.disk.slow_down_flushes(time);
+        self.disks().iter().for_each(|disk| disk.slow_down_flushes(time));
     }
 
     /// Lets the process stand still.
@@ -372,17 +420,17 @@ impl SimNode {
 
     /// Ends a disk fault.
     pub fn clear_disk_fault(&self) {
-        self.disk.clear_fault();
+        self.disks().iter().for_each(Disk::clear_fault);
     }
 
     #[must_use]
     pub fn snapshot(&self) -> super::disk::DiskSnapshot {
-        self.disk.snapshot()
+        self.disk().snapshot()
     }
 
     /// Restores the logs and journals from a snapshot. The process must have ended.
     pub fn restore_logs(&self, snapshot: &super::disk::DiskSnapshot) {
-        self.disk.restore(snapshot, &PathBuf::from(ROOT).join("log"));
+        self.disk().restore(snapshot, &PathBuf::from(ROOT).join("log"));
         self.clean_epoch.set(None);
     }
 
@@ -391,13 +439,13 @@ impl SimNode {
         self.backlog_reads();
         match how {
             ProcessEnd::DiskError => {
-                self.disk.inject_fault(self.exec.below(20), DiskFault::Fails);
+                self.any_disk().inject_fault(self.exec.below(20), DiskFault::Fails);
                 self.exec.sleep(self.exec.micros(0, 30_000)).await;
             }
             ProcessEnd::Stop => self.stop().await,
             // Half of the crashes come right after some disk operation, which is where they do the most harm.
             ProcessEnd::Kill | ProcessEnd::PowerCut if self.exec.chance(50) => {
-                self.disk.inject_fault(self.exec.below(30), DiskFault::Hangs);
+                self.any_disk().inject_fault(self.exec.below(30), DiskFault::Hangs);
                 self.exec.sleep(self.exec.micros(5_000, 10_000)).await;
             }
             ProcessEnd::Kill | ProcessEnd::PowerCut => {}
@@ -407,7 +455,7 @@ impl SimNode {
 
     /// Lets the disk hang after `operation` more operations. Ends the process when `time` is over.
     pub async fn end_at_operation(&self, operation: u64, time: Duration, how: ProcessEnd) {
-        self.disk.inject_fault(operation, DiskFault::Hangs);
+        self.disk().inject_fault(operation, DiskFault::Hangs);
         self.exec.sleep(time).await;
         self.end_now(how);
     }
@@ -421,15 +469,15 @@ impl SimNode {
         self.exec.kill(self.process.get());
         self.connections.borrow_mut().drain(..).for_each(|connection| connection.close());
         match how {
-            ProcessEnd::PowerCut => self.disk.cut_power(),
-            _ => self.disk.end_process(),
+            ProcessEnd::PowerCut => self.disks().iter().for_each(Disk::cut_power),
+            _ => self.disks().iter().for_each(Disk::end_process),
         }
     }
 
     async fn stop(&self) {
         // Clear the disk fault first. A full disk could leave data unwritten, which a test of clean shutdown doesn't
         // expect.
-        self.disk.clear_fault();
+        self.clear_disk_fault();
         let shards = std::mem::take(&mut *self.running.borrow_mut());
         let left = Rc::new(Cell::new(shards.len()));
         let first = shards.first().cloned();
@@ -444,6 +492,7 @@ impl SimNode {
         while left.get() > 0 {
             self.exec.sleep(Duration::from_millis(1)).await;
         }
+        self.mounted.borrow().iter().for_each(Mounted::mark_clean);
         self.clean_epoch.set(first.and_then(|shard| shard.broker_epoch()));
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! The shards are the real ones; only their world is simulated. `exec` runs the tasks of shards and clients. `disk`
 //! loses as much as `ringlog_io::files` allows. `net` and `world` carry messages. `broker` starts, kills and restarts the
-//! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
+//! process, `mounts` has its disks, and `moves` moves replicas between them.
+//! `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
 //! in `member_requests`. `txns` simulates transactional producers, and `compacted_topic` a compacted topic. `workload`
 //! is one run, `progress` counts its work, and `history` and `txn_history` check its results. `shares` has runs of a
 //! share group. `storage` tests the storage engine alone. `objects` is an object store. `fetch_check` judges every
@@ -29,6 +30,8 @@ mod link;
 mod member_requests;
 mod metadata_files;
 mod mixed;
+mod mounts;
+mod moves;
 pub mod net;
 mod objects;
 mod pipelines;

@@ -27,12 +27,12 @@ fn start_twice(durability: &str, removed: &str, first: impl Fn(&Disk), second: i
     };
     run.run_to_end(async {
         start().await;
-        first(disk);
+        first(&disk);
         node.end_now(ProcessEnd::Kill);
         disk.remove(Path::new(removed)).await.unwrap();
         disk.forget_flushes("./metadata.journal*");
         start().await;
-        second(disk);
+        second(&disk);
     });
 }
 
@@ -85,7 +85,7 @@ fn with_topic(test: impl AsyncFnOnce(&SimRun, &Disk)) {
         create_with(&run, &topic_name(0), 1, &[]).await;
         run.exec.sleep(Duration::from_secs(1)).await;
         run.node.disk().record_steps();
-        test(&run, run.node.disk()).await;
+        test(&run, &run.node.disk()).await;
     });
 }
 

@@ -10,7 +10,7 @@ use super::net::Network;
 use super::producer::Producer;
 use super::progress::{Progress, Work};
 use super::txn_history::{self, TxnHistory};
-use super::{admin, compacted_topic, mixed, txns};
+use super::{admin, compacted_topic, mixed, moves, txns};
 use ringlog_base::{Offset, SortedMap};
 use ringlog_conf::{BrokerConf, ConfigLayers, DurabilityLevel, ValueSource};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
@@ -48,6 +48,8 @@ pub struct SimRun {
     pub progress: Progress,
     /// Number of clients that still have work to do.
     pub busy: Cell<u32>,
+    /// Number of replicas that have moved to another disk.
+    moves: Cell<u64>,
 }
 
 /// The result of a run. Only work that was acknowledged before the faults ended is counted.
@@ -66,6 +68,8 @@ pub struct RunResult {
     pub transactions: u64,
     /// Number of reads of unsorted batches from the disk.
     pub backlog_reads: u64,
+    /// Number of replicas that have moved to another disk.
+    pub moves: u64,
 }
 
 #[must_use]
@@ -83,10 +87,16 @@ pub fn run(seed: u64) -> RunResult {
 }
 
 /// Runs one seed with further settings.
-pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
+pub(super) fn run_with(seed: u64, layers: ConfigLayers) -> RunResult {
+    run_on_disks(seed, layers, 1)
+}
+
+/// Runs one seed. With several disks, replicas move between them all the time.
+pub(super) fn run_on_disks(seed: u64, mut layers: ConfigLayers, disks: u64) -> RunResult {
     let exec = Exec::new(seed);
     draw_settings(&exec, &mut layers);
     let run = SimRun::new(&exec, layers);
+    run.node.add_disks(disks - 1);
     run.run_to_end(run.clone().run_workload());
     RunResult {
         trace: exec.trace(),
@@ -96,6 +106,7 @@ pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
         mixed_commits: run.progress.under_faults(Work::MixedCommit),
         transactions: run.progress.under_faults(Work::Transaction),
         backlog_reads: run.node.backlog_reads(),
+        moves: run.moves.get(),
     }
 }
 
@@ -146,6 +157,7 @@ impl SimRun {
             txn_history: RefCell::default(),
             progress: Progress::default(),
             busy: Cell::new(0),
+            moves: Cell::new(0),
         })
     }
 
@@ -215,6 +227,7 @@ impl SimRun {
         if exec.chance(30) {
             self.spawn(admin::churn_topics(self.clone()));
         }
+        self.start_moves();
         for _ in 0..1 + exec.below(4) {
             self.inject_faults(producers > 0).await;
         }
@@ -235,6 +248,18 @@ impl SimRun {
         }
         if let Some(compacted) = compacted {
             compacted_topic::check_at_end(&self, &compacted).await;
+        }
+    }
+
+    fn start_moves(self: &Rc<Self>) {
+        if self.node.disks().len() > 1 {
+            let run = self.clone();
+            self.spawn(async move {
+                run.moves.set(
+                    moves::move_at_random(&run.exec, &run.node, 6_000, || !run.progress.are_faults_over())
+                        .await,
+                );
+            });
         }
     }
 
@@ -407,7 +432,7 @@ impl SimRun {
         histories.get_mut(&place).expect("every partition has a history").check_fetch(position, data)
     }
 
-    async fn check_partition(&self, place: SimPartition) {
+    pub(super) async fn check_partition(&self, place: SimPartition) {
         let client = self.client().await;
         let (mut start, mut position) = (0, 0);
         loop {

@@ -272,6 +272,15 @@ def _(state):
     yield "all topics again and again", 2, {"Resources": Many(most(32, 2), topic, TOPICS)}
 
 
+@expensive("AlterReplicaLogDirs")
+def _(state):
+    # The requests name a directory that the broker has, so that no check ends their work early.
+    path = state.call("DescribeLogDirs", 4, Topics=[])["Results"][0]["LogDir"]
+    topic = {"Name": WIDE, "Partitions": partitions(count=most(0))}
+    yield "partitions again and again", 2, {"Dirs": [{"Path": path, "Topics": [topic]}]}
+    yield "unknown topics", 2, {"Dirs": [{"Path": path, "Topics": Many(most(elements=2), {"Name": NUMBER, "Partitions": [0]})}]}
+
+
 @expensive("DescribeLogDirs")
 def _(state):
     yield "all partitions", 4, {"Topics": None}

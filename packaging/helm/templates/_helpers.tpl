@@ -95,6 +95,15 @@ resources:
 {{- end }}
 {{- end }}
 
+{{/* The names and mount paths of a broker's volumes, as a JSON array. `--reuse-values` may lack storage.volumes. */}}
+{{- define "ringlog.volumes" -}}
+{{- $volumes := list (dict "name" "data" "path" "/var/lib/ringlog") }}
+{{- range untilStep 2 (.Values.storage.volumes | default 1 | add1 | int) 1 }}
+{{- $volumes = append $volumes (dict "name" (printf "data%d" .) "path" (printf "/var/lib/ringlog-%d" .)) }}
+{{- end }}
+{{- toJson $volumes }}
+{{- end }}
+
 {{/* The claim for a broker's volume. */}}
 {{- define "ringlog.claim" -}}
 accessModes: [ReadWriteOnce]
@@ -146,7 +155,7 @@ resources:
 {{- $_ := set $own "io.backend" "io_uring" }}
 {{- end }}
 {{- range $key, $_ := .Values.config }}
-{{- if or (hasKey $own $key) (has $key (list "node.id" "listen" "advertise" "advertised.listeners" "peer.advertised")) }}
+{{- if or (hasKey $own $key) (has $key (list "node.id" "listen" "advertise" "advertised.listeners" "peer.advertised" "log.dirs")) }}
 {{- fail (printf "config can't have %s, because the chart derives it from other values" $key) }}
 {{- end }}
 {{- end }}
@@ -215,6 +224,10 @@ the checksum of the new pod. Tools that only render the chart find no objects, a
 {{- $size := dig "metadata" "annotations" "ringlog/storage-size" $root.Values.storage.size . }}
 {{- if ne $size $root.Values.storage.size }}
 {{- fail (printf "a StatefulSet can't change storage.size from %s; see \"Grow the volumes\" in docs/kubernetes.md" $size) }}
+{{- end }}
+{{- $volumes := len .spec.volumeClaimTemplates }}
+{{- if ne $volumes (include "ringlog.volumes" $root | fromJsonArray | len) }}
+{{- fail (printf "a StatefulSet can't change storage.volumes from %d; see \"Several volumes\" in docs/kubernetes.md" $volumes) }}
 {{- end }}
 {{- if and (ne (dig "metadata" "annotations" "checksum/pod" "" .) (last $)) (not $root.Values.restarts.despiteUnready) }}
 {{- /* Kubernetes replaces pods from the last to the first. It waits for an unready one only after replacing it. */}}

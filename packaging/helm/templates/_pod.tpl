@@ -3,6 +3,7 @@
 {{- $name := include "ringlog.name" . }}
 {{- $host := include "ringlog.host" . }}
 {{- $user := include "ringlog.commandUser" . }}
+{{- $volumes := include "ringlog.volumes" . | fromJsonArray }}
 {{- $zone := "topology.kubernetes.io/zone" -}}
 metadata:
   labels: {{- merge (include "ringlog.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
@@ -106,6 +107,14 @@ spec:
         - name: RINGLOG_BROKER_RACK
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $zone }}']"}}
         {{- end }}
+        {{- if gt (len $volumes) 1 }}
+        {{- $paths := list }}
+        {{- range $volumes }}
+        {{- $paths = append $paths .path }}
+        {{- end }}
+        # Not in the configuration file, because the preStop hook has to find the broker's socket too.
+        - {name: RINGLOG_LOG_DIRS, value: {{ join "," $paths | quote }}}
+        {{- end }}
         # For the commands. They look for ringlog/contexts.toml in this folder.
         - {name: XDG_CONFIG_HOME, value: /etc/ringlog/commands}
         - {name: RINGLOG_CONTEXT, value: pod}
@@ -148,7 +157,9 @@ spec:
             command: [/usr/bin/ringlog, pre-stop, --wait-seconds, "{{ int . }}", --service, "{{ $host }}."]
       {{- end }}
       volumeMounts:
-        - {name: data, mountPath: /var/lib/ringlog}
+        {{- range $volumes }}
+        - {name: {{ .name }}, mountPath: {{ .path }}}
+        {{- end }}
         - {name: config, mountPath: /etc/ringlog/config, readOnly: true}
         - {name: commands, mountPath: /etc/ringlog/commands/ringlog, readOnly: true}
         {{- if $user }}

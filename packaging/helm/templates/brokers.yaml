@@ -20,9 +20,11 @@ spec:
     matchLabels: {{- include "ringlog.selector" . | nindent 6 }}
   template: {{- $pod | nindent 4 }}
   volumeClaimTemplates:
+    {{- range include "ringlog.volumes" . | fromJsonArray }}
     - metadata:
-        name: data
-      spec: {{- include "ringlog.claim" . | nindent 8 }}
+        name: {{ .name }}
+      spec: {{- include "ringlog.claim" $ | nindent 8 }}
+    {{- end }}
 {{- if .Values.disruptionBudget }}
 ---
 apiVersion: policy/v1

@@ -1,5 +1,5 @@
 {{- /*
-The volume of broker 0, and a pod that runs `ringlog restore` on it once. They never belong to a release, so that no
+The first volume of broker 0, and a pod that runs `ringlog restore` on it once. They never belong to a release, so that no
 upgrade, rollback or new volume repeats the command. Only `helm template` gets nothing from a lookup of a list.
 */}}
 {{- if .Values.restore }}

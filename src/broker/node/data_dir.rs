@@ -161,7 +161,7 @@ pub fn refuse_kafka(path: &Path) -> Result<(), String> {
 }
 
 /// Appends a checksum to a text, on a line that TOML treats as a comment.
-fn with_checksum(text: &str) -> String {
+pub(crate) fn with_checksum(text: &str) -> String {
     format!("{text}{CHECKSUM_PREFIX}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
@@ -175,7 +175,7 @@ fn verify_checksum(bytes: &[u8]) -> Option<&str> {
 ///
 /// # Errors
 /// The file is damaged or unreadable.
-fn read_checked(file: &Path) -> Result<Option<String>, String> {
+pub(crate) fn read_checked(file: &Path) -> Result<Option<String>, String> {
     match std::fs::read(file) {
         Ok(bytes) => match verify_checksum(&bytes) {
             Some(text) => Ok(Some(text.to_owned())),
@@ -187,7 +187,7 @@ fn read_checked(file: &Path) -> Result<Option<String>, String> {
 }
 
 /// Reads the text of the identity file, or of its copy if necessary. `None` if the directory has neither.
-fn read_identity(path: &Path) -> Result<Option<String>, String> {
+pub(crate) fn read_identity(path: &Path) -> Result<Option<String>, String> {
     let file = path.join(IDENTITY_FILE);
     let why = match (read_checked(&file), read_checked(&path.join(IDENTITY_COPY))) {
         (Ok(Some(text)), _) | (_, Ok(Some(text))) => return Ok(Some(text)),
@@ -261,7 +261,7 @@ fn parse_epoch(marker: &str) -> Option<BrokerEpoch> {
         .map(BrokerEpoch)
 }
 
-fn check_identity(
+pub(crate) fn check_identity(
     path: &Path,
     text: &str,
     node_id: i32,
@@ -310,7 +310,7 @@ pub fn new_cluster_id() -> String {
     }
 }
 
-fn write_durably(dir: &Path, name: &str, text: &str) -> std::io::Result<()> {
+pub(crate) fn write_durably(dir: &Path, name: &str, text: &str) -> std::io::Result<()> {
     let fresh = dir.join(format!("{name}.new"));
     let mut file = std::fs::File::create(&fresh)?;
     file.write_all(text.as_bytes())?;

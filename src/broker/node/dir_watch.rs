@@ -1,6 +1,7 @@
 //! Watches the data directory for problems that only the next new file would show: no inodes, a read-only file system,
 //! another owner, or a directory that is gone. A thread of its own does that, because a disk may hang.
 
+use super::data_dir::LOG_DIR;
 use super::file_checks;
 use arc_swap::ArcSwap;
 use ringlog_metrics::condition::Condition;
@@ -13,13 +14,21 @@ use std::sync::Arc;
 pub(crate) struct DirWatch(Arc<ArcSwap<Vec<Condition>>>);
 
 impl DirWatch {
-    /// Checks these directories until the process ends. The first is the data directory.
-    pub(crate) fn start(&self, dirs: [PathBuf; 2]) -> Result<(), String> {
-        let (found, mut have_existed) = (self.0.clone(), [false; 2]);
+    /// Checks the data directories until the process ends.
+    pub(crate) fn start(&self, dirs: &[PathBuf]) -> Result<(), String> {
+        let (found, mut dirs) = (
+            self.0.clone(),
+            Vec::from_iter(dirs.iter().map(|dir| [dir.clone(), dir.join(LOG_DIR)].map(|path| (path, false)))),
+        );
         file_checks::repeat("dir-watch", move || {
-            let inodes = disk_inodes(&dirs[0]).ok().map(|(total, free)| Condition::Inodes { total, free });
-            let problem = dirs.iter().zip(&mut have_existed).find_map(|(dir, existed)| problem(dir, existed));
-            found.store(Arc::new(inodes.into_iter().chain(problem).collect()));
+            let mut all = Vec::new();
+            for paths in &mut dirs {
+                all.extend(
+                    disk_inodes(&paths[0].0).ok().map(|(total, free)| Condition::Inodes { total, free }),
+                );
+                all.extend(paths.iter_mut().find_map(|(path, existed)| problem(path, existed)));
+            }
+            found.store(Arc::new(all));
         })
     }
 

@@ -8,6 +8,8 @@
 //! | `data_dir` | the lock, the identity, and the marker of a clean shutdown |
 //! | `sockets` | binds the addresses |
 //! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
+//! | `log_dirs` | which of several directories the node can use |
+//! | `banner` | what the node prints when it serves |
 //! | `new_users` | users that were added on the command line |
 //! | `initial` | creates the users and topics that the configuration names |
 //! | `restore` | begins the restore that the command line has prepared |
@@ -17,6 +19,7 @@
 
 mod activity;
 mod answers;
+mod banner;
 mod certificates;
 mod chronicle;
 mod clock;
@@ -26,6 +29,7 @@ mod file_checks;
 mod handle;
 mod initial;
 mod key_server;
+mod log_dirs;
 pub mod new_users;
 mod recent_log;
 pub mod restore;
@@ -36,6 +40,7 @@ mod token_keys;
 mod watch;
 
 pub use data_dir::{new_cluster_id, refuse_kafka};
+pub use log_dirs::format_dir;
 pub use recent_log::RecentLog;
 pub use start::{LogForShard, Node, shard_count};
 

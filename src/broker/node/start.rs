@@ -1,27 +1,29 @@
 //! Runs one node, from its configuration to its last flush.
 
 use super::activity::Recorder;
-use super::data_dir::{DataDir, LOG_DIR};
+use super::data_dir::DataDir;
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys;
 use crate::answers::answer;
+use crate::banner::Banner;
 use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
 use crate::initial::{self, Opening};
+use crate::log_dirs::NodeDirs;
 use crate::watch::{ProcessFacts, Watch};
 use crate::{RecentLog, new_users, starts};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
 use ringlog_base::memory::{PoolKind, Pools};
-use ringlog_base::{BrokerEpoch, NodeId, ShardId};
-use ringlog_cluster::Endpoint;
-use ringlog_conf::address::join_host_port;
+use ringlog_base::{BrokerEpoch, ShardId};
+
 use ringlog_conf::loggers::LogControl;
-use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
+use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, connection_limits};
 use ringlog_io::{FlushScope, Runtime as _};
 use ringlog_metrics::Registry;
+use ringlog_metrics::dirs::LogDirs;
 use ringlog_metrics::history::Event;
 use ringlog_objects::StoreClient;
 use ringlog_peer::query::{NodeHandle, Query};
@@ -30,7 +32,7 @@ use ringlog_rt::{
     SocketStream, Stop, TlsConfig, print_line, read_private_file,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::{Shard, ShardMessage, ShardSetup, SharedDisk, TokenVerifiers};
+use ringlog_shard::{DirSetup, Shard, ShardMessage, ShardSetup, SharedDisk, TokenVerifiers};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -51,7 +53,7 @@ pub type LogForShard = Box<dyn Fn() -> Rc<dyn LogControl> + Send + Sync>;
 pub struct Node {
     ctx: Arc<ShardContext>,
     rt: RtConf,
-    data_dir: DataDir,
+    dirs: NodeDirs,
 }
 
 /// What each shard's thread needs to create its shard.
@@ -62,7 +64,9 @@ struct ShardContext {
     dir_watch: DirWatch,
     /// The data directory didn't exist before this start.
     is_new: bool,
-    data_dir: PathBuf,
+    log_dirs: Arc<LogDirs>,
+    /// For each usable directory, its use by all shards, and whether it is new.
+    disks: Vec<(SharedDisk, bool)>,
     cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
     peer_secrets: Option<Arc<PeerSecrets>>,
@@ -81,7 +85,6 @@ struct ShardContext {
     metrics: Registry,
     pools: Pools,
     certificates: CertificateEnds,
-    disk: SharedDisk,
     objects: Option<StoreClient>,
     /// Passes operators' queries to the shards.
     handle: Arc<Handle>,
@@ -98,7 +101,7 @@ struct ShardContext {
 /// All shards pass this barrier before any of them writes. If startup fails earlier, for lack of memory or file
 /// descriptors, the data directory is unchanged and keeps its clean-shutdown marker.
 struct StartBarrier {
-    data_dir: PathBuf,
+    dirs: Vec<PathBuf>,
     arrived: AtomicU16,
     open: AtomicBool,
     /// Shard 0 has read the metadata. From now on partitions may be written to.
@@ -115,7 +118,7 @@ impl StartBarrier {
         let open = async {
             while !self.open.load(Ordering::Acquire) {
                 if id == ShardId(0) && self.arrived.load(Ordering::Acquire) == shards {
-                    let begun = DataDir::remove_clean_marker(&self.data_dir);
+                    let begun = self.dirs.iter().try_for_each(|dir| DataDir::remove_clean_marker(dir));
                     begun.map_err(|error| format!("the clean-shutdown marker can't be removed: {error}"))?;
                     self.open.store(true, Ordering::Release);
                 }
@@ -147,8 +150,12 @@ impl Node {
     /// # Errors
     /// A message for the operator.
     pub fn open(mut conf: BrokerConf, log: LogForShard, recent_log: RecentLog) -> Result<Self, String> {
-        let data_dir = DataDir::open(Path::new(&conf.data_dir), conf.node_id, conf.cluster_id.as_deref())?;
         let shards = shard_count(&conf);
+        let dirs = NodeDirs::open(&conf, shards)?;
+        let paths: Vec<PathBuf> = dirs.used.iter().map(|dir| dir.path.clone()).collect();
+        // Commands look for the socket and leave new users in the first entry of `log.dirs`, whatever disk is mounted there.
+        let is_used = |path: &&String| dirs.state.find(path).is_some_and(|index| index < dirs.used.len());
+        conf.data_dir = conf.log_dirs.iter().find(is_used).expect("a directory is used").clone();
         let peer_secrets = read_peer_secrets(&conf)?;
         let token_verifiers = token_keys::load(&conf.net.listeners)?;
         let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
@@ -156,17 +163,17 @@ impl Node {
         let clients = bind_clients(&mut conf, shards, &limiter, &certificates)?;
         let (peers, peer_tls) = bind_peers(&conf, shards, &certificates)?.unzip();
         let pools = conf.memory.new_pools();
-        let metrics = Registry::new(shards).with_pools(pools.clone());
-        let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
+        let metrics = Registry::new(shards).with_pools(pools.clone()).with_dirs(dirs.state.clone());
+        let mut rt = runtime_conf(&conf, shards, &paths, &metrics);
         rt.receive_memory = pools.of(PoolKind::Requests).clone();
         rt.peer_tls = peer_tls.flatten();
         let ctx = Arc::new(ShardContext {
-            data_dir: PathBuf::from("."),
-            cluster_id: data_dir.identity.cluster_id.clone(),
+            log_dirs: dirs.state.clone(),
+            cluster_id: dirs.used[0].identity.cluster_id.clone(),
             peer_secrets,
             token_verifiers,
-            clean_epoch: data_dir.clean_epoch,
-            was_clean: data_dir.was_clean || data_dir.is_new,
+            clean_epoch: dirs.clean_epoch(),
+            was_clean: dirs.was_clean(),
             clients,
             limiter,
             peers,
@@ -175,7 +182,7 @@ impl Node {
             rejection: OnceLock::new(),
             service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
             start_barrier: StartBarrier {
-                data_dir: data_dir.path.clone(),
+                dirs: paths,
                 arrived: AtomicU16::new(0),
                 open: AtomicBool::new(false),
                 started: AtomicBool::new(false),
@@ -184,7 +191,7 @@ impl Node {
             metrics,
             pools,
             certificates,
-            disk: SharedDisk::new(shards),
+            disks: dirs.are_new().into_iter().map(|is_new| (SharedDisk::new(shards), is_new)).collect(),
             objects: conf
                 .remote
                 .url
@@ -197,9 +204,9 @@ impl Node {
             log,
             recent_log,
             dir_watch: DirWatch::default(),
-            is_new: data_dir.is_new,
+            is_new: dirs.is_new(),
         });
-        Ok(Node { ctx, rt, data_dir })
+        Ok(Node { ctx, rt, dirs })
     }
 
     /// The configuration, with the ports that the system has chosen.
@@ -244,31 +251,31 @@ impl Node {
     /// # Errors
     /// A message for the operator.
     pub fn run(self) -> Result<(), String> {
-        let (ctx, dir) = (self.ctx.clone(), &self.data_dir.path);
-        starts::record_panics(dir);
-        ctx.dir_watch.start([dir.clone(), dir.join(LOG_DIR)])?;
+        let ctx = self.ctx.clone();
+        starts::record_panics(&ctx.start_barrier.dirs[0]);
+        ctx.dir_watch.start(&ctx.start_barrier.dirs)?;
         let shard_main = move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh);
         let ends = ringlog_rt::run(&self.rt, shard_main).map_err(|error| error.to_string())?;
-        end(&self.ctx, &self.data_dir, ends)
+        end(&self.ctx, &self.dirs, ends)
     }
 }
 
 /// Writes the clean-shutdown marker if all shards have stopped cleanly.
-fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String>>) -> Result<(), String> {
+fn end(ctx: &ShardContext, dirs: &NodeDirs, ends: Vec<Result<ShardEnd, String>>) -> Result<(), String> {
     let ends = match ends.into_iter().collect::<Result<Vec<ShardEnd>, String>>() {
         Ok(ends) => ends,
         Err(error) => {
             if ctx.was_clean && !ctx.start_barrier.started.load(Ordering::Acquire) {
                 // Nothing was written, so a clean directory is still clean. If the marker can't be written, the first
                 // error matters more.
-                let _ = data_dir.mark_clean(ctx.clean_epoch);
+                let _ = dirs.mark_clean(ctx.clean_epoch);
             }
             return Err(error);
         }
     };
     if ends.iter().all(|end| matches!(end, ShardEnd::Clean(_))) {
         let epoch = ends.iter().find_map(|end| if let ShardEnd::Clean(epoch) = end { *epoch } else { None });
-        match data_dir.mark_clean(epoch) {
+        match dirs.mark_clean(epoch) {
             Ok(()) => print_line("stopped; everything is written"),
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
                 print_line("stopped on a full disk; the next start scans the logs");
@@ -283,8 +290,9 @@ fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String
     ctx.rejection.get().cloned().map_or(Ok(()), Err)
 }
 
-fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Registry) -> RtConf {
-    let mut rt = RtConf::new(shards, data_dir.to_owned());
+fn runtime_conf(conf: &BrokerConf, shards: u16, dirs: &[PathBuf], metrics: &Registry) -> RtConf {
+    let mut rt = RtConf::new(shards, &dirs[0]);
+    rt.more_dirs = dirs[1..].to_vec();
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
     rt.spin = conf.spin;
     rt.metrics = Some(metrics.clone());
@@ -353,8 +361,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         endpoints: advertised_endpoints(&conf.net.listeners),
         peer: peer_address(ctx).into(),
         rack: conf.rack.as_deref().map(Into::into),
-        log_dir: conf.data_dir.as_str().into(),
-        space: Cell::new((-1, -1)),
+        log_dirs: ctx.log_dirs.clone(),
         log: (ctx.log)(),
     };
     Shard::new(ShardSetup {
@@ -362,13 +369,19 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         mesh: Rc::new(mesh),
         conf: Rc::new(conf.clone()),
         node,
-        data_dir: ctx.data_dir.clone(),
+        dirs: ctx
+            .disks
+            .iter()
+            .cloned()
+            .enumerate()
+            .map(|(index, (disk, is_new))| DirSetup { files: world.files_in(index), disk, is_new })
+            .collect(),
         cluster_id: ctx.cluster_id.clone(),
         peer_secrets: ctx.peer_secrets.clone(),
         token_verifiers: ctx.token_verifiers.clone(),
         clean_epoch: ctx.clean_epoch,
         pools: ctx.pools.clone(),
-        disk: ctx.disk.clone(),
+
         objects: ctx.objects.as_ref().map(|client| Box::new(client.store(Some(world.clone()))) as _),
         tables: ctx.metrics.of(usize::from(id.0)).clone(),
     })
@@ -400,7 +413,7 @@ async fn serve(
         return Ok(ShardEnd::Early);
     }
     let starts = match shard.is_first() && !ctx.is_new {
-        true => starts::record(&ctx.start_barrier.data_dir, ctx.conf.node_id, world.wall_ms(), ctx.was_clean),
+        true => starts::record(&ctx.start_barrier.dirs[0], ctx.conf.node_id, world.wall_ms(), ctx.was_clean),
         false => Vec::new(),
     };
     if let Some(peers) = &ctx.peers {
@@ -483,7 +496,7 @@ async fn exit_without_log_dir(ctx: &ShardContext, world: &RtWorld, shard: &Shard
     eprintln!("ringlog: the log directory failed, so this broker can't continue; its log has the cause");
     let last_words = Query::LastWords { node: ctx.conf.node_id, why: why.clone() };
     or(async { drop(shard.ask_other_brokers(&last_words).await) }, world.sleep(LAST_WORDS_TIME)).await;
-    starts::record_failure(&ctx.start_barrier.data_dir, &why);
+    starts::record_failure(&ctx.start_barrier.dirs[0], &why);
     std::process::exit(1);
 }
 
@@ -568,50 +581,15 @@ async fn accept(
 }
 
 fn announce(ctx: &ShardContext) {
-    let conf = &ctx.conf;
-    let shards = ctx.shards;
-    let restart = if ctx.was_clean { "" } else { " (after an unclean stop: logs were scanned)" };
-    let mut text = format!(
-        "ringlog {} node {} of cluster {}{restart}\n  {shards} shard(s), durability {}, data in {}",
-        env!("CARGO_PKG_VERSION"),
-        conf.node_id,
-        ctx.cluster_id,
-        conf.layers.value("durability").0,
-        conf.data_dir,
-    );
-    if ctx.peers.is_some() {
-        let voter = conf.cluster.is_voter(NodeId(conf.node_id));
-        let role = match (voter, conf.cluster.roles.coordinator) {
-            (true, _) => "one of the coordinators",
-            (false, true) => "may be added to the coordinators",
-            (false, false) => "not a coordinator; coordinators:",
-        };
-        let voters = conf.layers.value("coordinator.voters").0;
-        text.push_str(&format!("\n  peers: {}; {role} {voters}", peer_address(ctx)));
-    }
-    conf.net.listeners.iter().for_each(|listener| text.push_str(&describe_listener(listener)));
+    let peers = ctx.peers.as_ref().map(|_| peer_address(ctx));
+    let banner = Banner {
+        conf: &ctx.conf,
+        cluster_id: &ctx.cluster_id,
+        shards: ctx.shards,
+        was_clean: ctx.was_clean,
+        peers,
+    };
     ctx.opening.finish();
-    print_line(&text);
+    print_line(&banner.text());
     ctx.service_manager.ready("serving");
-}
-
-fn describe_listener(listener: &Listener) -> String {
-    let Listener { name, protocol, listen, advertised, .. } = listener;
-    let server = match advertised {
-        Some((host, port)) => join_host_port(host, port),
-        None => listen.clone(),
-    };
-    let hint = match protocol {
-        SecurityProtocol::Plaintext => format!("e.g. kcat -b {server} -L"),
-        other => format!("security protocol {}", other.name()),
-    };
-    let name = if name == Endpoint::PLAINTEXT { String::new() } else { format!(" (listener {name})") };
-    let arrival = match listener.follows_arrival {
-        true => {
-            "\n    Each client is told the address at which it has arrived. For clients that can't reach that address \
-                 behind a port mapping, set published.address."
-        }
-        false => "",
-    };
-    format!("\n  clients: bootstrap server {server}, {hint}{name}{arrival}")
 }

@@ -4,7 +4,8 @@ use super::{LogDamage, Shard};
 use ringlog_base::{Offset, SortedMap};
 use ringlog_cluster::{ClusterState, PartitionEntry};
 use ringlog_conf::address::join_host_port;
-use ringlog_metrics::condition::Condition;
+use ringlog_metrics::condition::{Condition, DirUsage};
+use ringlog_metrics::dirs::LogDirs;
 use ringlog_metrics::incidents::IncidentKind;
 use ringlog_metrics::layout::{
     Broker, Cleanup, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
@@ -69,10 +70,7 @@ impl Shard {
             for (id, _) in view.brokers().filter(|(id, broker)| *id != node.id() && broker.is_active()) {
                 found.extend(view.demotion(id).map(|reason| Condition::Demoted { broker: id.0, reason }));
             }
-            if let (total @ 1.., free @ 0..) = node.info().space.get() {
-                let (total_bytes, free_bytes) = (total.unsigned_abs(), free.unsigned_abs());
-                found.push(Condition::Disk { dir: node.info().log_dir.to_string(), total_bytes, free_bytes });
-            }
+            found.extend(dir_conditions(&node.info().log_dirs, &|dir| view.is_cordoned(node.id(), dir)));
         }
         if parts.partitions.storage().lacks_room() {
             found.push(Condition::NoRoom { partitions: metrics.partitions_refusing_appends.get() });
@@ -177,6 +175,37 @@ impl Shard {
             committed,
         )
     }
+}
+
+fn dir_conditions(dirs: &LogDirs, is_cordoned: &dyn Fn(&str) -> bool) -> Vec<Condition> {
+    let mut found = Vec::new();
+    for dir in dirs.all() {
+        if let (total @ 1.., free @ 0..) = dir.space() {
+            found.push(Condition::Disk {
+                dir: dir.path().to_owned(),
+                total_bytes: total.unsigned_abs(),
+                free_bytes: free.unsigned_abs(),
+            });
+        }
+        let usage = DirUsage {
+            replicas: dir.sum(|it| it.replicas.get()),
+            record_bytes: dir.sum(|it| it.record_bytes.get()),
+            dead_bytes: dir.sum(|it| it.dead_bytes.get()),
+            spare_bytes: dir.sum(|it| it.spare_bytes.get()),
+            busy_percent: dir.max(|it| it.busy_percent.get()),
+            written_bytes_per_second: dir.max(|it| it.written_bytes_per_second.get()),
+            read_bytes_per_second: dir.max(|it| it.read_bytes_per_second.get()),
+        };
+        let (state, why) = (dir.state(), dir.failure().unwrap_or_default().to_owned());
+        found.extend(dirs.are_several().then(|| Condition::LogDir {
+            dir: dir.path().to_owned(),
+            state,
+            why,
+            is_cordoned: is_cordoned(dir.path()),
+            usage,
+        }));
+    }
+    found
 }
 
 fn brokers(cluster: &ClusterState) -> Vec<Broker> {

@@ -31,8 +31,8 @@ pub use memory::MemoryReport;
 pub use ringlog_shard_context::message::ShardMessage;
 pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_shard_requests::TokenVerifiers;
-pub use ringlog_storage::SharedDisk;
-pub use setup::ShardSetup;
+pub use ringlog_storage::{RESERVE_FILE, RESERVE_STEP_BYTES, SharedDisk};
+pub use setup::{DirSetup, ShardSetup};
 
 use backlog::Backlog;
 use ringlog_io::TimeSlice;

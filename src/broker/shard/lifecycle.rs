@@ -2,7 +2,7 @@
 
 use super::backlog::Backlog;
 use super::{Parts, Shard};
-use crate::ShardSetup;
+use crate::{DirSetup, ShardSetup};
 use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, ShardId, SortedSet};
 use ringlog_io::{LocalBoxFuture, Stream, Task, TimeSlice};
@@ -14,7 +14,7 @@ use ringlog_shard_context::profile::OwnProfile;
 use ringlog_shard_context::view::MetadataWriter;
 use ringlog_shard_coordinators::Coordinators;
 use ringlog_shard_interbroker::InterBroker;
-use ringlog_shard_metadata::{Metadata, MetadataDir};
+use ringlog_shard_metadata::Metadata;
 use ringlog_shard_mirrors::Mirrors;
 use ringlog_shard_partitions::{Partitions, ReplicaFacts, new_storage, reports};
 use ringlog_shard_peers::Peers;
@@ -23,8 +23,9 @@ use ringlog_shard_replication::Replication;
 use ringlog_shard_requests::Requests;
 use ringlog_shard_shares::Shares;
 use ringlog_shard_tiering::Tiering;
-use ringlog_storage::Reserve;
+use ringlog_storage::{DataDir, Reserve};
 use std::cell::RefCell;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -60,17 +61,29 @@ impl Shard {
     #[must_use]
     pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
-        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, data_dir, tables, .. } = setup;
-        let reserve = Reserve::new(world.clone(), &data_dir, conf.journal_bytes);
+        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, tables, .. } = setup;
+        let open = |(index, DirSetup { files, disk, is_new })| {
+            let path = PathBuf::from(".");
+            let reserve = Reserve::new(world.clone(), files.clone(), &path, conf.journal_bytes);
+            DataDir {
+                index,
+                all: node.log_dirs.clone(),
+                files,
+                path,
+                reserve,
+                disk,
+                was_clean: clean_epoch.is_some() && !is_new,
+            }
+        };
+        let dirs: Rc<[DataDir]> = setup.dirs.into_iter().enumerate().map(open).collect();
         let (shard_id, shards, metrics) = (setup.mesh.shard_id(), setup.mesh.shards(), tables.shard);
         let shared =
             NodeSetup { world, conf, node, cluster_id, clean_epoch, shard_id, shards, pools, metrics };
         let node = NodeContext::new(shared, view);
         let (mesh, profile) = (Rc::new(BufferedMesh::new(setup.mesh)), Rc::<OwnProfile>::default());
-        let replicas =
-            Replicas::new(node.clone(), new_storage(&node, &data_dir, reserve.clone(), setup.disk));
+        let replicas = Replicas::new(node.clone(), new_storage(&node, &dirs));
         let tiering = Tiering::new(&replicas, setup.objects);
-        let partitions = Partitions::new(replicas, tiering.clone(), &data_dir, tables.node.clone());
+        let partitions = Partitions::new(replicas, tiering.clone(), &dirs, tables.node.clone());
         let room = partitions.storage().append_room();
         let requests = Requests::new(node.clone(), room, mesh.clone(), setup.token_verifiers, tables.stages);
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
@@ -78,8 +91,8 @@ impl Shard {
         let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
         let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.storage().append_room());
-        let dir = MetadataDir { path: data_dir, reserve };
-        let metadata = Metadata::new(node.clone(), writer, dir, profile.clone(), tables.node);
+
+        let metadata = Metadata::new(node.clone(), writer, dirs, profile.clone(), tables.node);
         let members = metadata.clone();
         let address_of = Rc::new(move |id| members.address_of(id));
         let peers = Peers::new(node.clone(), address_of, profile.clone(), setup.peer_secrets);
@@ -212,7 +225,7 @@ impl Shard {
         partitions.storage().close(timeout).await
     }
 
-    /// Waits until this broker's log directory has failed and other brokers have had time to take over. Completes only
+    /// Waits until all log directories of this broker have failed and other brokers have had time to take over. Completes only
     /// on the first shard.
     pub async fn log_dir_lost(&self) {
         self.0.metadata.log_dir_lost().await;

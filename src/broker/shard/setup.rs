@@ -5,12 +5,12 @@ use ringlog_base::BrokerEpoch;
 use ringlog_base::memory::Pools;
 use ringlog_cluster::NodeInfo;
 use ringlog_conf::BrokerConf;
-use ringlog_io::{Mesh, World};
+use ringlog_io::{Files, Mesh, World};
 use ringlog_metrics::ShardTables;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_shard_requests::TokenVerifiers;
 use ringlog_storage::SharedDisk;
-use std::path::PathBuf;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ pub struct ShardSetup {
     pub conf: Rc<BrokerConf>,
     /// What this broker reports to clients about itself.
     pub node: NodeInfo,
-    pub data_dir: PathBuf,
+    /// The usable directories, in the order of `node.log_dirs`.
+    pub dirs: Vec<DirSetup>,
     pub cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
     pub peer_secrets: Option<Arc<PeerSecrets>>,
@@ -30,9 +31,18 @@ pub struct ShardSetup {
     pub clean_epoch: Option<BrokerEpoch>,
     /// The broker's memory, which all its shards share.
     pub pools: Pools,
-    /// The use of the disk by all shards.
-    pub disk: SharedDisk,
+
     /// The place that `remote.storage.url` names.
     pub objects: Option<Box<dyn ringlog_io::ObjectStore>>,
     pub tables: ShardTables,
+}
+
+/// One log directory.
+pub struct DirSetup {
+    /// Its paths begin at the directory.
+    pub files: Files,
+    /// The use of the disk by all shards.
+    pub disk: SharedDisk,
+    /// No earlier process has had logs in the directory.
+    pub is_new: bool,
 }

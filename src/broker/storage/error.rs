@@ -20,6 +20,8 @@ pub enum StorageError {
     Undecodable { path: PathBuf, position: u64 },
     /// A segment file belongs to another partition than its directory.
     WrongPartition(PathBuf),
+    /// Writes to the log directory with this path don't end.
+    Hung(String),
 }
 
 impl StorageError {
@@ -57,6 +59,7 @@ impl fmt::Display for StorageError {
                     path.display()
                 )
             }
+            StorageError::Hung(dir) => write!(f, "writes to {dir} don't end"),
             StorageError::WrongPartition(path) => {
                 write!(f, "{} is no segment of this partition", path.display())
             }

@@ -5,6 +5,7 @@
 //!
 //! | module | duty |
 //! |---|---|
+//! | `dirs` | `ShardStorage`: an engine for each log directory, which engine has which log, and moves between them |
 //! | `engine` | the interface, and the tasks that decide when each file is written |
 //! | `log` | one log: its state in memory, and the jobs that read and write its files |
 //! | `journal` | the journal in memory and in its files, and what a start finds of it |
@@ -12,6 +13,7 @@
 //! | `source` | the read-only view of a segment that all readers use |
 //! | `reserve` | space for the operations that free space |
 
+mod dirs;
 mod engine;
 mod error;
 mod files;
@@ -21,6 +23,7 @@ mod reserve;
 mod source;
 mod status;
 
+pub use dirs::{DataDir, EveryDir, FoundLogs, FutureLog, GRACE, HANG_TIME, ShardStorage};
 pub use engine::{
     AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, EraseProgress, Fetching, FlushTimes, LogContents,
     LogOpening, LogOwner, LogReader, LogStorage, MissingFiles, OpenError, OpenRequest, OpenedLog,
@@ -33,5 +36,5 @@ pub use log::{
     Batches, LogConf, ReadOutcome, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset,
     TimestampPlan, Wanted, batches_within, search_batch,
 };
-pub use reserve::{RETRY_PAUSE, Reserve};
+pub use reserve::{RESERVE_FILE, RESERVE_STEP_BYTES, RETRY_PAUSE, Reserve};
 pub use status::{Claim, LogState, LogStatus};

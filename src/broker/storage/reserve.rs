@@ -2,7 +2,7 @@
 //! space themselves, such as the checkpoint after DeleteRecords.
 
 use ringlog_base::SortedMap;
-use ringlog_io::{IoError, World};
+use ringlog_io::{Files, IoError, World};
 use ringlog_metrics::LogLimiter;
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The name of the reserve file in the data directory.
-const RESERVE: &str = "reserve";
+pub const RESERVE_FILE: &str = "reserve";
 /// The space that is released at a time: enough for a few hundred checkpoints. Small steps keep another program from
 /// taking the whole reserve at once.
-const STEP_BYTES: u64 = 1 << 20;
+pub const RESERVE_STEP_BYTES: u64 = 1 << 20;
 /// The maximum size of the reserve file. Up to this limit it is a quarter of a journal's greatest size, because
 /// sorting needs space before it frees any.
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
@@ -25,9 +25,10 @@ const RESERVE_PAUSE: Duration = Duration::from_secs(10);
 /// Time between two attempts of an operation that ran out of space or file descriptors.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// One shard's access to the reserve file of its broker.
+/// One shard's access to the reserve file of one directory.
 pub struct Reserve {
     world: World,
+    files: Files,
     path: PathBuf,
     /// The size of the whole file.
     size: u64,
@@ -36,9 +37,11 @@ pub struct Reserve {
 
 impl Reserve {
     #[must_use]
-    pub fn new(world: World, data_dir: &Path, journal_bytes: u64) -> Rc<Self> {
-        let size = (journal_bytes / 4).next_multiple_of(STEP_BYTES).clamp(STEP_BYTES, RESERVE_BYTES_MAX);
-        Rc::new(Reserve { world, path: data_dir.join(RESERVE), size, logged: RefCell::default() })
+    pub fn new(world: World, files: Files, data_dir: &Path, journal_bytes: u64) -> Rc<Self> {
+        let size = (journal_bytes / 4)
+            .next_multiple_of(RESERVE_STEP_BYTES)
+            .clamp(RESERVE_STEP_BYTES, RESERVE_BYTES_MAX);
+        Rc::new(Reserve { world, files, path: data_dir.join(RESERVE_FILE), size, logged: RefCell::default() })
     }
 
     /// Pauses after an operation ran out of space or file descriptors. Shortens the reserve file to make room.
@@ -52,15 +55,15 @@ impl Reserve {
     }
 
     /// Shrinks the reserve file by one step. Returns false if that isn't possible.
-    pub(crate) async fn shorten(&self) -> bool {
+    pub async fn shorten(&self) -> bool {
         self.truncate().await.unwrap_or(false)
     }
 
     async fn truncate(&self) -> Result<bool, IoError> {
-        let file = self.world.files().open(&self.path).await?;
+        let file = self.files.open(&self.path).await?;
         let size = file.size().await?;
         if size > 0 {
-            file.truncate(size.saturating_sub(STEP_BYTES)).await?;
+            file.truncate(size.saturating_sub(RESERVE_STEP_BYTES)).await?;
             file.sync().await?;
         }
         Ok(size > 0)
@@ -77,7 +80,7 @@ impl Reserve {
     }
 
     async fn refill(&self) -> Result<(), IoError> {
-        let (files, path, size) = (self.world.files(), &self.path, self.size);
+        let (files, path, size) = (&self.files, &self.path, self.size);
         let whole = match files.open(path).await {
             Ok(file) => file.size().await? >= size,
             Err(IoError::NotFound(_)) => false,

@@ -27,6 +27,8 @@ pub(crate) enum Work {
     Checkpoint,
     Compaction,
     Repair,
+    /// The log is being copied to another directory. Compaction would make the copy start over.
+    Move,
     /// Compaction or a repair is renaming a new segment into place. No segment may be removed meanwhile.
     Replacement,
     /// A truncation was requested. It first waits until all batches are durable.

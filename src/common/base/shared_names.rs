@@ -16,3 +16,9 @@ pub const SEVERAL_HOSTS: &str = "several addresses";
 
 /// The end of the name of the consumer group that stores which dead letters of a share group were replayed.
 pub const REPLAY_SUFFIX: &str = ".replay";
+
+/// The dynamic setting of one broker that lists the log directories which get no new replicas (KIP-1066).
+pub const CORDON_KEY: &str = "cordoned.log.dirs";
+
+/// The dynamic setting that limits a broker's moves between its log directories, in bytes per second.
+pub const DIR_MOVE_RATE_KEY: &str = "replica.alter.log.dirs.io.max.bytes.per.second";

@@ -169,7 +169,10 @@ pub struct BrokerConf {
     pub node_id: i32,
     pub cluster_id: Option<String>,
     pub rack: Option<String>,
+    /// The first of `log_dirs`. Once the node has opened its directories, the first one that it can use.
     pub data_dir: String,
+    /// The entries of `log.dirs`, or else `data.dir`.
+    pub log_dirs: Vec<String>,
     /// What the broker creates before it accepts clients.
     pub initial: InitialState,
     /// Number of shards; 0 for one per core.
@@ -238,6 +241,7 @@ impl BrokerConf {
             problems.push(format!("{name} ({source}): would have no effect, because {why}"));
         }
         problems.extend(super::connections::problem(&layers));
+        problems.extend(super::log_dirs::problem(&layers));
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         problems.extend(LocalClients::problem(&layers, admin_login.is_some(), authorizer.is_some()));
         let schema_registry = SchemaRegistrySettings::of(&layers, &mut problems);
@@ -254,7 +258,8 @@ impl BrokerConf {
             initial,
             cluster,
             rack: text("broker.rack"),
-            data_dir: layers.value("data.dir").0.to_owned(),
+            data_dir: layers.log_dirs().remove(0),
+            log_dirs: layers.log_dirs(),
             shards: u16::try_from(int("shards")).expect("checked"),
             durability: durability_level(layers.value("durability").0),
             compression_type: layers.value("compression.type").0.to_owned(),

@@ -10,7 +10,9 @@ use super::layers::ValueSource;
 use super::remote::RemoteSettings;
 use super::topic::TOPIC_KEYS;
 use ringlog_base::SortedMap;
-use ringlog_base::shared_names::{ERASE_KEY, GIVE_UP_KEY, MAINTENANCE_KEY, METADATA_ENTRIES_KEY};
+use ringlog_base::shared_names::{
+    CORDON_KEY, DIR_MOVE_RATE_KEY, ERASE_KEY, GIVE_UP_KEY, MAINTENANCE_KEY, METADATA_ENTRIES_KEY,
+};
 
 /// Settings that can change at runtime. Most are topic defaults, whose changes apply to existing topics at once.
 pub const DYNAMIC_KEYS: &[&str] = &[
@@ -58,11 +60,8 @@ pub const FOLLOWER_THROTTLE_KEY: &str = "follower.replication.throttled.rate";
 /// throttled.
 pub const LEADER_THROTTLE_KEY: &str = "leader.replication.throttled.rate";
 
-/// The rates that `kafka-reassign-partitions --throttle` sets and removes (`docs/kafka-behaviour.md`, row 123). The
-/// last rate limits moves between a broker's log directories. It has no effect, because a Ringlog broker has one
-/// directory.
-pub const THROTTLE_KEYS: &[&str] =
-    &[FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY, "replica.alter.log.dirs.io.max.bytes.per.second"];
+/// The rates that `kafka-reassign-partitions` sets and removes (`docs/kafka-behaviour.md`, row 123).
+pub const THROTTLE_KEYS: &[&str] = &[FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY, DIR_MOVE_RATE_KEY];
 
 /// The settings that only the cluster's metadata can have, and that are described only if they are set.
 pub(super) fn runtime_settings() -> impl Iterator<Item = ConfigKey> {
@@ -84,7 +83,13 @@ pub(super) fn runtime_settings() -> impl Iterator<Item = ConfigKey> {
         default: "",
         doc: "Identifies the missing files whose records are given up. `ringlog cluster give-up` sets it.",
     };
-    THROTTLE_KEYS.iter().map(rate).chain([erase, give_up]).chain([ConfigKey {
+    let cordon = ConfigKey {
+        name: CORDON_KEY,
+        kind: ConfigType::Text,
+        default: "",
+        doc: "The entries of log.dirs that get no new replicas, separated by commas, or * for all.",
+    };
+    THROTTLE_KEYS.iter().map(rate).chain([erase, give_up, cordon]).chain([ConfigKey {
         name: METADATA_ENTRIES_KEY,
         kind: ConfigType::Int { min: 1, max: 200_000 },
         default: "",
@@ -311,7 +316,7 @@ pub fn find_static_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str
 pub fn check_level<'a>(mut names: impl Iterator<Item = &'a str>, is_one_broker: bool) -> Result<(), String> {
     let misplaced = |name: &&str| match is_one_broker {
         true => CLUSTER_KEYS.contains(name),
-        false => [MAINTENANCE_KEY, ERASE_KEY, GIVE_UP_KEY].contains(name),
+        false => [MAINTENANCE_KEY, ERASE_KEY, GIVE_UP_KEY, CORDON_KEY].contains(name),
     };
     match names.find(misplaced) {
         None => Ok(()),

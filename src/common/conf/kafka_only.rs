@@ -46,7 +46,6 @@ pub(super) const KAFKA_ONLY_SETTINGS: &[KafkaOnlySetting] = &[
     setting("delete.topic.enable", BOOLEAN, KafkaOnlyValue::Fixed("true"), "Topics can be deleted."),
     setting("listeners", LIST, KafkaOnlyValue::Listener(&["listeners", "listen"]), "Addresses for clients."),
     setting("log.dir", LIST, KafkaOnlyValue::SameAs("data.dir"), "See data.dir."),
-    setting("log.dirs", LIST, KafkaOnlyValue::SameAs("data.dir"), "See data.dir."),
     setting("log.retention.minutes", INT, KafkaOnlyValue::None, "See log.retention.ms."),
     setting("log.roll.jitter.hours", INT, KafkaOnlyValue::Fixed("0"), "Segments are closed without jitter."),
     setting("log.roll.jitter.ms", LONG, KafkaOnlyValue::None, "Segments are closed without jitter."),

@@ -355,11 +355,11 @@ mod tests {
             "num.partition = 3\nshards = 9999\nlisten = \"x\"\n",
             &ValueSource::File("f.toml".into()),
         );
-        layers.set("log.dirs", "/data", ValueSource::Flag("--set".into()));
+        layers.set("log.dir", "/data", ValueSource::Flag("--set".into()));
         let problems = layers.problems().join("\n");
         for part in [
             "num.partition (file f.toml): unknown key; did you mean num.partitions?",
-            "log.dirs (flag --set): unknown key; Kafka's log.dirs is data.dir here",
+            "log.dir (flag --set): unknown key; Kafka's log.dir is data.dir here",
             "no more than 256",
             "HOST:PORT",
         ] {

@@ -21,6 +21,7 @@ mod key_stores;
 mod keys;
 mod layers;
 mod listeners;
+mod log_dirs;
 pub mod loggers;
 mod memory;
 mod properties;

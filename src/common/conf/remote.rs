@@ -21,7 +21,7 @@ impl RemoteSettings {
         let url = match layers.value(Self::URL).0 {
             // The other brokers of a cluster couldn't read a folder of this one.
             "" if has_peers => None,
-            "" => Some(format!("file://{}/remote", layers.value("data.dir").0)),
+            "" => own_store(layers),
             url => checked_url(url).map_err(|why| problems.push(format!("{}: {why}", Self::URL))).ok(),
         };
         let tiers_new_topics = layers.value("remote.storage.new.topics").0.eq_ignore_ascii_case("true");
@@ -58,6 +58,13 @@ fn checked_url(url: &str) -> Result<String, &'static str> {
         Some(("s3" | "gs" | "az", rest)) if !rest.starts_with('/') => Ok(url.to_owned()),
         _ => Err("must be s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///PATH"),
     }
+}
+
+/// The folder of a single broker. It must not depend on the order of several directories.
+fn own_store(layers: &ConfigLayers) -> Option<String> {
+    let (dirs, data_dir) = (layers.log_dirs(), std::path::Path::new(layers.value("data.dir").0));
+    let dir = dirs.iter().find(|dir| dirs.len() == 1 || data_dir == std::path::Path::new(dir))?;
+    Some(format!("file://{dir}/remote"))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! A condition is an observation, not a verdict. The package `ringlog-diagnosis` decides which conditions are problems,
 //! and has all texts about them.
 
+use super::dirs::DirState;
 use super::history::Event;
 use super::incidents::Incident;
 use super::recent_lines::LoggedLine;
@@ -110,6 +111,16 @@ pub enum Condition {
         total_bytes: u64,
         free_bytes: u64,
     },
+    /// One of several log directories. `why` is empty unless it is offline.
+    LogDir {
+        dir: String,
+        state: DirState,
+        why: String,
+        is_cordoned: bool,
+        usage: DirUsage,
+    },
+    /// Replicas of this broker are in a log directory that is offline, or that the broker no longer has.
+    ReplicasOffline(PartitionNames),
     /// Replicas can't append, for lack of space or file descriptors.
     NoRoom {
         partitions: u64,
@@ -308,6 +319,18 @@ pub enum Condition {
     },
     /// The version of the node's program.
     Version(String),
+}
+
+/// What a log directory holds, and its recent load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DirUsage {
+    pub replicas: u64,
+    pub record_bytes: u64,
+    pub dead_bytes: u64,
+    pub spare_bytes: u64,
+    pub busy_percent: u64,
+    pub written_bytes_per_second: u64,
+    pub read_bytes_per_second: u64,
 }
 
 /// Why a broker is demoted (`docs/adr/0050-half-broken-brokers.md`).

@@ -1,5 +1,6 @@
 //! The metrics of all shards as text.
 
+use super::dirs::LogDirs;
 use super::families::{MEMORY_EVICTIONS, MEMORY_LIMIT, MEMORY_REFUSALS, MEMORY_USED, REQUEST_SECONDS};
 use super::histogram::HistogramSnapshot;
 use super::node::NodeMetrics;
@@ -38,6 +39,7 @@ impl ShardTables {
 pub struct Registry {
     shards: Arc<[ShardTables]>,
     pools: Option<Pools>,
+    dirs: Option<Arc<LogDirs>>,
 }
 
 impl Registry {
@@ -47,13 +49,19 @@ impl Registry {
         let node = Arc::<NodeMetrics>::default();
         node.controller_id.set_signed(-1);
         let tables = |_| ShardTables { node: node.clone(), ..ShardTables::default() };
-        Registry { shards: (0..shards).map(tables).collect(), pools: None }
+        Registry { shards: (0..shards).map(tables).collect(), pools: None, dirs: None }
     }
 
     /// Adds the pools of a broker's memory to the metrics.
     #[must_use]
     pub fn with_pools(self, pools: Pools) -> Self {
         Registry { pools: Some(pools), ..self }
+    }
+
+    /// Adds the log directories to the metrics.
+    #[must_use]
+    pub fn with_dirs(self, dirs: Arc<LogDirs>) -> Self {
+        Registry { dirs: Some(dirs), ..self }
     }
 
     /// One of the pools that `with_pools` has added. Without them, a pool without a limit.
@@ -87,6 +95,7 @@ impl Registry {
             }
         }
         self.write_pools(text);
+        self.dirs.iter().for_each(|dirs| dirs.write(text));
         self.write_stages(text);
     }
 

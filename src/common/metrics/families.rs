@@ -74,6 +74,15 @@ families! {
         "Records whose delay was cut to 7 days.";
     Counter SHARE_INVALID_HEADERS = "share_invalid_headers_total",
         "Records whose header deliver-at isn't a time.";
+    Gauge LOG_DIR_UP = "log_dir_up", "1 if a log directory is online; 0 if it hangs, has failed or is missing.";
+    Gauge LOG_DIR_SIZE = "log_dir_size_bytes", "Size of the file system with a log directory.";
+    Gauge LOG_DIR_FREE = "log_dir_free_bytes", "Free space of the file system with a log directory.";
+    Gauge LOG_DIR_REPLICAS = "log_dir_replicas", "Replicas in a log directory.";
+    Gauge LOG_DIR_BUSY = "log_dir_busy_ratio", "Share of the time in which the busiest shard had a commit in progress in a log directory.";
+    Gauge LOG_DIR_WRITTEN = "log_dir_written_bytes_per_second", "Recent rate of the commits in a log directory.";
+    Gauge LOG_DIR_READ = "log_dir_read_bytes_per_second", "Recent rate of the reads from a log directory.";
+    Gauge LOG_DIR_MOVES = "log_dir_incoming_moves", "Replicas that are moving to a log directory from another one, or wait for that.";
+    Counter LOG_DIR_MOVED = "log_dir_moved_bytes_total", "Bytes that were copied to a log directory from other ones.";
     Gauge FINDINGS = "findings", "Problems of this node and of its clients and groups, by kind and level.";
     Gauge CERTIFICATE_END = "certificate_end_timestamp_seconds",
         "End of the certificate that a listener uses, since 1970.";

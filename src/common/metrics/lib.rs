@@ -6,6 +6,7 @@
 //! | `table`, `families` | tables of named metrics, and the descriptions of others |
 //! | `runtime`, `shard` | the metrics of a shard's runtime, and of its clients, logs and replicas |
 //! | `node`, `process` | the metrics of the whole node and of its process |
+//! | `dirs` | the state, space and load of each log directory |
 //! | `top_series` | limits the number of series of a metric |
 //! | `histogram`, `stages` | durations, and the stages of a request |
 //! | `flight` | the slowest requests, each with the time per stage |
@@ -18,6 +19,7 @@
 pub mod activity;
 pub mod condition;
 mod counter;
+pub mod dirs;
 mod export;
 pub mod families;
 mod flight;

@@ -17,7 +17,7 @@ table! {
         "Brokers in maintenance: others lead their partitions. Only the active controller counts them.";
     Gauge cluster_replicas_to_move =
         "Replicas that auto.balance still has to move. Only the active controller counts them.";
-    Gauge disk_size_bytes = "Size of the file system that has the data directory.";
+    Gauge disk_size_bytes = "Size of the file system that has the data directory, or the fullest of several.";
     Gauge disk_free_bytes = "Free space of that file system.";
 }
 

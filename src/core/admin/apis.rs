@@ -57,7 +57,8 @@ pub mod api {
     pub const CREATE_ACLS: SupportedApi = supported(30, "CreateAcls", 1, 3);
     pub const DELETE_ACLS: SupportedApi = supported(31, "DeleteAcls", 1, 3);
     pub const DESCRIBE_CONFIGS: SupportedApi = supported(32, "DescribeConfigs", 1, 4);
-    pub const DESCRIBE_LOG_DIRS: SupportedApi = supported(35, "DescribeLogDirs", 0, 4);
+    pub const ALTER_REPLICA_LOG_DIRS: SupportedApi = supported(34, "AlterReplicaLogDirs", 1, 2);
+    pub const DESCRIBE_LOG_DIRS: SupportedApi = supported(35, "DescribeLogDirs", 0, 5);
     pub const SASL_AUTHENTICATE: SupportedApi = supported(36, "SaslAuthenticate", 0, 2);
     pub const CREATE_PARTITIONS: SupportedApi = supported(37, "CreatePartitions", 0, 3);
     pub const DELETE_GROUPS: SupportedApi = supported(42, "DeleteGroups", 0, 2);

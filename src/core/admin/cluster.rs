@@ -2,13 +2,15 @@
 
 use super::{CoordinatorType, Operation, Place, Recipient, Refusal, api, by_topic};
 use ringlog_conf::address::join_host_port;
+use ringlog_wire::generated::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 use ringlog_wire::generated::describe_log_dirs_request::DescribableLogDirTopic;
 use ringlog_wire::generated::describe_log_dirs_response::DescribeLogDirsResult;
 use ringlog_wire::generated::update_features_request::FeatureUpdateKey;
 use ringlog_wire::generated::{
-    ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
-    DescribeLogDirsRequest, DescribeLogDirsResponse, FindCoordinatorRequest, FindCoordinatorResponse,
-    UnregisterBrokerRequest, UnregisterBrokerResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, ApiVersionsRequest, ApiVersionsResponse,
+    DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    FindCoordinatorRequest, FindCoordinatorResponse, UnregisterBrokerRequest, UnregisterBrokerResponse,
+    UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 
 /// The cluster's ID, its brokers, and the operations that the user may perform on the cluster. Fenced brokers need
@@ -40,8 +42,20 @@ impl Disks {
     pub fn replicas(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         let topics = self.0.iter().flat_map(|dir| &dir.topics);
         topics.flat_map(|topic| {
-            topic.partitions.iter().map(|it| (&*topic.name, it.partition_index, it.partition_size))
+            topic
+                .partitions
+                .iter()
+                .filter(|it| !it.is_future_key)
+                .map(|it| (&*topic.name, it.partition_index, it.partition_size))
         })
+    }
+
+    /// The directory with the smallest free share, which is the first to fill up.
+    pub fn fullest(&self) -> Option<&DescribeLogDirsResult> {
+        let known = self.0.iter().filter(|dir| dir.total_bytes > 0);
+        known
+            .min_by_key(|dir| i128::from(dir.usable_bytes) * 1_000_000 / i128::from(dir.total_bytes))
+            .or(self.0.first())
     }
 }
 
@@ -56,6 +70,30 @@ pub fn disks(broker: i32, places: Option<&[Place]>) -> Operation<Disks> {
         request,
         |it: DescribeLogDirsResponse, reply| {
             reply.check("its disks", it.error_code, None).map(|()| Disks(it.results))
+        },
+    )
+}
+
+/// Begins to move a broker's replicas of these partitions to one of its log directories.
+pub fn move_to_dir(broker: i32, path: &str, places: &[Place]) -> Operation<()> {
+    let topic = |(name, partitions): (&str, _)| AlterReplicaLogDirTopic { name: name.into(), partitions };
+    let dir =
+        AlterReplicaLogDir { path: path.into(), topics: by_topic(places).into_iter().map(topic).collect() };
+    let (request, path) = (AlterReplicaLogDirsRequest { dirs: vec![dir] }, path.to_owned());
+    Operation::new(
+        api::ALTER_REPLICA_LOG_DIRS,
+        Recipient::Broker(broker),
+        request,
+        move |it: AlterReplicaLogDirsResponse, reply| {
+            let mut results =
+                it.results.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.topic_name, it)));
+            results.try_for_each(|(topic, it)| {
+                reply.check(
+                    &format!("the move of {topic}-{} to {path}", it.partition_index),
+                    it.error_code,
+                    None,
+                )
+            })
         },
     )
 }

@@ -293,7 +293,12 @@ fn is_live(context: &Context<'_>, id: NodeId) -> bool {
 
 /// Replicas whose broker is fenced or isn't registered.
 pub(super) fn offline(context: &Context<'_>, entry: &PartitionEntry) -> Vec<i32> {
-    entry.replicas.iter().filter(|id| !is_live(context, **id)).map(|id| id.0).collect()
+    entry
+        .replicas
+        .iter()
+        .filter(|id| !is_live(context, **id) || entry.offline.contains(id))
+        .map(|id| id.0)
+        .collect()
 }
 
 /// Returns the broker IDs for a replica list. Version 0 omits offline replicas, as Kafka does.

@@ -57,6 +57,7 @@ pub const API_TABLE: &[Api] = &[
     super::admin::acls::k31_delete_acls::API,
     super::admin::k32_describe_configs::API,
     super::admin::k33_alter_configs::API,
+    super::admin::k34_alter_replica_log_dirs::API,
     super::admin::k35_describe_log_dirs::API,
     super::k36_sasl_authenticate::API,
     super::admin::k37_create_partitions::API,

@@ -18,6 +18,7 @@ use ringlog_conf::loggers::LogLevels;
 use ringlog_conf::{AuthorizerSettings, BrokerConf, SaslSettings};
 use ringlog_group::call::{GroupCall, GroupReply, ReplyTo};
 use ringlog_group::{GroupCoordinator, GroupEffects, GroupEvent, GroupSettings, Now};
+use ringlog_metrics::dirs::LogDirs;
 use ringlog_replica::call::{PartitionCall, PartitionReply, ReadReply};
 use ringlog_security::Principal;
 use ringlog_security::acl::{self, AclBinding, AclFilter, AclHost, AclOperation, PatternType, ResourceType};
@@ -31,7 +32,8 @@ use ringlog_share::call::{ShareOp, ShareOpReply, ShareReply, ShareRequest};
 use ringlog_txn::call::{TxnCall, TxnReply};
 use ringlog_wire::generated::SCHEMAS;
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -112,8 +114,7 @@ impl Fixture {
                 endpoints: vec![Endpoint::plaintext("localhost".into(), 9092)],
                 peer: "".into(),
                 rack: None,
-                log_dir: "/data".into(),
-                space: Cell::new((1000, 400)),
+                log_dirs: log_dirs(),
                 log: Rc::new(RefCell::new(LogLevels::default())),
             },
             sessions: RefCell::new(FetchSessions::new(1 << 20)),
@@ -565,4 +566,12 @@ fn read<T: Decode>(header: &RequestHeader, frame: &[Bytes]) -> T {
     let message = T::decode(&mut reader, header.version).expect("an answer of the request's version");
     assert_eq!(reader.finish(), Ok(()));
     message
+}
+
+/// Three directories, of which the last is offline.
+fn log_dirs() -> std::sync::Arc<LogDirs> {
+    let dirs = LogDirs::new(&["/data", "/more", "/broken"].map(str::to_owned), 1, false);
+    dirs.all()[0].set_space(1000, 400);
+    dirs.all()[2].fail("I/O error".to_owned());
+    dirs
 }

@@ -96,7 +96,7 @@ impl Draft<'_> {
 
     fn drop_non_replicas(&mut self) {
         let entry = &mut self.entry;
-        for list in [&mut entry.isr, &mut entry.elr, &mut entry.last_known_elr] {
+        for list in [&mut entry.isr, &mut entry.elr, &mut entry.last_known_elr, &mut entry.offline] {
             list.retain(|node| entry.replicas.contains(node));
         }
     }
@@ -130,9 +130,13 @@ impl Draft<'_> {
         (self.entry.elr, self.entry.last_known_elr) = (elr, last);
     }
 
+    fn is_available(&self, node: NodeId) -> bool {
+        (self.context.active)(node) && !self.entry.offline.contains(&node)
+    }
+
     /// The first replica in order of preference that is in `list` and active. Brokers in maintenance come last.
     fn first_active(&self, list: &[NodeId]) -> Option<NodeId> {
-        let may = |node: &NodeId| list.contains(node) && (self.context.active)(*node);
+        let may = |node: &NodeId| list.contains(node) && self.is_available(*node);
         let candidates = || self.entry.replicas.iter().copied().filter(may);
         candidates().find(|node| !(self.context.yields)(*node)).or_else(|| candidates().next())
     }
@@ -140,7 +144,7 @@ impl Draft<'_> {
     /// Chooses the leader among the in-sync replicas. `None` if none of them can lead.
     fn in_sync_leader(&self) -> Option<NodeId> {
         let (isr, now) = (&self.entry.isr, self.entry.leader);
-        let may_lead = |node: &NodeId| isr.contains(node) && (self.context.active)(*node);
+        let may_lead = |node: &NodeId| isr.contains(node) && self.is_available(*node);
         let preferred = Some(self.entry.preferred()).filter(|_| self.context.election == Election::Preferred);
         if self.context.election == Election::OnlyIfNeeded && may_lead(&now) {
             return Some(now);
@@ -167,13 +171,15 @@ impl Draft<'_> {
         }
         let unclean = self.context.election == Election::Unclean;
         let any = || {
-            let last_known =
-                self.entry.last_known_elr.iter().copied().find(|node| (self.context.active)(*node));
-            last_known.or_else(|| self.first_active(&self.entry.replicas))
+            let last_known = self.entry.last_known_elr.iter().copied().find(|node| self.is_available(*node));
+            // An offline replica is the last resort. If its directory is gone, it begins an empty log.
+            let offline = || self.entry.offline.iter().copied().find(|node| (self.context.active)(*node));
+            last_known.or_else(|| self.first_active(&self.entry.replicas)).or_else(offline)
         };
         match Some(()).filter(|()| unclean).and_then(|()| any()) {
             Some(leader) => {
                 self.elect_out_of_sync(leader);
+                self.entry.offline.retain(|node| *node != leader);
                 self.entry.elr.clear();
                 self.entry.last_known_elr.clear();
             }

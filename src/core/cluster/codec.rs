@@ -65,8 +65,8 @@ enums! {
         10 Broker { id, entry: OneListener } if OneListener::fits(&entry.endpoints),
         11 BrokerState { id, fenced, shutting_down },
         12 RemoveBroker { id },
-        13 Partition { topic, entry } if entry.unclean_epoch.is_none(),
-        14 PartitionChange { topic, partition, entry } if entry.unclean_epoch.is_none(),
+        13 Partition { topic, entry } if entry.unclean_epoch.is_none() && entry.offline.is_empty(),
+        14 PartitionChange { topic, partition, entry } if entry.unclean_epoch.is_none() && entry.offline.is_empty(),
         15 Voters { voters },
         16 GroupConfigs { group, configs },
         17 Broker { id, entry },
@@ -79,8 +79,10 @@ enums! {
         24 RemoveToken { id },
         40 Version(version),
         41 History(history),
-        50 Partition { topic, entry: Unclean },
-        51 PartitionChange { topic, partition, entry: Unclean },
+        50 Partition { topic, entry: Unclean } if entry.offline.is_empty(),
+        51 PartitionChange { topic, partition, entry: Unclean } if entry.offline.is_empty(),
+        52 Partition { topic, entry: WithOffline },
+        53 PartitionChange { topic, partition, entry: WithOffline },
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -126,6 +128,7 @@ enums! {
         53 RemoveFollower { leader, follower },
         70 LeaveIsr { broker, broker_epoch, partitions },
         71 CreateToken { token, users },
+        72 ReportReplicas { broker, broker_epoch, replicas },
         80 Mirror(command),
         81 Tier(command),
     }
@@ -140,6 +143,11 @@ enums! {
         9 Refused(error),
         10 Quorum(info),
         11 DeletedAcls(acls),
+    }
+    ReplicaHealth {
+        0 Online,
+        1 Offline,
+        2 Lost,
     }
     ConfigTarget {
         1 Topic(id),
@@ -198,7 +206,7 @@ structs! {
     TopicPartition { topic, partition }
     Topic { name, id, configs, partitions }
     PartitionEntry {
-        leader, leader_epoch, partition_epoch, replicas, isr, elr, last_known_elr, adding, removing, unclean_epoch: Absent
+        leader, leader_epoch, partition_epoch, replicas, isr, elr, last_known_elr, adding, removing, unclean_epoch: Absent, offline: Absent
     }
     Endpoint { listener, host, port }
     BrokerEntry { epoch, incarnation, endpoints, peer, rack: Nullable, shards, fenced, shutting_down, resumed_epoch }
@@ -257,6 +265,8 @@ struct Implied;
 struct ErrorLast;
 /// A partition that has had an unclean election.
 struct Unclean;
+/// A partition with offline replicas.
+struct WithOffline;
 /// A broker whose only listener is `Endpoint::PLAINTEXT`. 0.3.0 writes this shorter layout.
 struct OneListener;
 
@@ -319,6 +329,14 @@ values! {
             let entry = Metadata::get(r)?;
             Ok(PartitionEntry { unclean_epoch: Some(LeaderEpoch(r.i32()?)), ..entry })
         };
+    PartitionEntry as WithOffline: |w, it| {
+        Metadata::put(w, it);
+        w.i32(it.unclean_epoch.map_or(-1, |epoch| epoch.0));
+        Metadata::put(w, &it.offline);
+    }, |r| {
+        let (entry, unclean_epoch) = (Metadata::get(r)?, Some(LeaderEpoch(r.i32()?)).filter(|it| it.0 >= 0));
+        Ok(PartitionEntry { unclean_epoch, offline: Metadata::get(r)?, ..entry })
+    };
     Vec<Result<(), CommandError>> as ErrorLast:
         |w, it| w.list(it, |w, result| Metadata::put(w, &result.clone().err())),
         |r| Metadata::list(r, |r| Ok(if r.bool()? { Err(Metadata::get(r)?) } else { Ok(()) }));

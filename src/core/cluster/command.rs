@@ -98,6 +98,16 @@ pub struct IsrChange {
     pub isr: Vec<(NodeId, BrokerEpoch)>,
 }
 
+/// Whether a broker can use the log of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaHealth {
+    Online,
+    /// The log is in a directory that is configured, but has failed or is missing.
+    Offline,
+    /// The log's directory was replaced, or has left the configuration. The broker wants to copy the log again.
+    Lost,
+}
+
 /// A leader's request to hand a partition over to a follower that has a longer log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Succession {
@@ -186,6 +196,12 @@ pub enum Command {
         broker: NodeId,
         broker_epoch: BrokerEpoch,
         partitions: Vec<TopicPartition>,
+    },
+    /// Mark some of a broker's replicas as offline or online.
+    ReportReplicas {
+        broker: NodeId,
+        broker_epoch: BrokerEpoch,
+        replicas: Vec<(TopicPartition, ReplicaHealth)>,
     },
     /// Transfer partitions from `leader` to followers that have longer logs.
     YieldLeadership {
@@ -349,6 +365,7 @@ impl Command {
                 | Command::DemoteBroker { .. }
                 | Command::RemoveFollower { .. }
                 | Command::YieldLeadership { .. }
+                | Command::ReportReplicas { .. }
                 | Command::BalanceLeaders
                 | Command::HandOverLeaders
                 | Command::AlterUser { .. }

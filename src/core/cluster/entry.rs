@@ -44,6 +44,8 @@ pub struct PartitionEntry {
     /// The leader epoch that began with the last unclean election. Followers may truncate committed records of earlier
     /// epochs.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// Replicas whose log directory is offline or gone (KIP-858). They neither lead nor are in sync, but may be in the ELR.
+    pub offline: Vec<NodeId>,
 }
 
 impl PartitionEntry {
@@ -61,6 +63,7 @@ impl PartitionEntry {
             adding: Vec::new(),
             removing: Vec::new(),
             unclean_epoch: None,
+            offline: Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@ mod change;
 mod codec;
 mod command;
 mod configs;
+mod cordon;
 mod decide;
 mod demotion;
 mod entry;
@@ -31,9 +32,10 @@ mod version;
 pub use balancer::{BalanceStep, Balancer, Shortage, ShortageKind};
 pub use command::{
     Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, LastRun, NewTopic,
-    QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, Succession,
+    QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, ReplicaHealth, Succession,
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
+pub use cordon::{INTERNAL_KEYS, LOG_DIRS_KEY};
 pub use decide::{acls_removed_by, check_config_change, check_new_mirrored_topic, decide, find_mirror};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};

@@ -2,9 +2,10 @@
 
 use crate::Endpoint;
 use ringlog_conf::loggers::LogControl;
+use ringlog_metrics::dirs::LogDirs;
 use ringlog_wire::Str;
-use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// How this broker describes itself to clients.
 #[derive(Clone, Debug)]
@@ -15,9 +16,7 @@ pub struct NodeInfo {
     /// HOST:PORT that other nodes connect to; empty if there are no other nodes.
     pub peer: Str,
     pub rack: Option<Str>,
-    pub log_dir: Str,
-    /// Total and usable bytes of the log directory's file system when it was last checked.
-    pub space: Cell<(i64, i64)>,
+    pub log_dirs: Arc<LogDirs>,
     /// The log levels of this process.
     pub log: Rc<dyn LogControl>,
 }

@@ -33,6 +33,7 @@ struct Candidate<'a> {
 /// - Every broker gets the same number of replicas, as nearly as the racks allow, and the leaders are spread evenly.
 /// - A fenced broker gets replicas only if there are too few other brokers or racks, and never leads.
 /// - A broker in controlled shutdown gets no replicas until it has stopped.
+/// - A broker whose log directories are all cordoned gets no replicas.
 ///
 /// A broker in maintenance is treated like a fenced one, but leads if no other broker can. If it is drained, it gets
 /// replicas only if there are too few other brokers.
@@ -105,7 +106,9 @@ fn gcd(a: usize, b: usize) -> usize {
 }
 
 fn candidates(state: &ClusterState) -> Vec<Candidate<'_>> {
-    let usable = state.brokers().filter(|(_, broker)| !broker.shutting_down || broker.fenced);
+    let usable = state
+        .brokers()
+        .filter(|(id, broker)| (!broker.shutting_down || broker.fenced) && !state.are_all_dirs_cordoned(*id));
     let has_replicas = |id| state.partitions().any(|(_, _, entry)| entry.replicas.contains(&id));
     usable
         .map(|(id, broker)| {
@@ -161,9 +164,15 @@ fn interleave_racks(brokers: Vec<Candidate<'_>>) -> Vec<Candidate<'_>> {
     placed.into_iter().map(|(_, broker)| broker).collect()
 }
 
-/// Returns what is wrong with a client's replica assignment, with Kafka's message.
+/// Returns what is wrong with a client's replica assignment, with Kafka's message. `current` has the partition's replicas
+/// so far.
 #[must_use]
-pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize) -> Option<String> {
+pub fn assignment_error(
+    state: &ClusterState,
+    replicas: &[NodeId],
+    current: &[NodeId],
+    factor: usize,
+) -> Option<String> {
     let broken = |why: String| Some(format!("The manual partition assignment includes {why}"));
     if replicas.is_empty() {
         return broken("an empty replica list.".to_owned());
@@ -176,6 +185,9 @@ pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize
     }
     if let Some(unknown) = sorted.iter().find(|id| !state.brokers.contains_key(id)) {
         return broken(format!("broker {unknown}, but no such broker is registered."));
+    }
+    if let Some(id) = sorted.iter().find(|id| !current.contains(id) && state.are_all_dirs_cordoned(**id)) {
+        return broken(format!("broker {id}, but all its log directories are cordoned."));
     }
     let count = replicas.len();
     if count == factor {

@@ -35,9 +35,10 @@ impl ClusterState {
 }
 
 /// Whether the partition has a replica on this broker. A replica that a reassignment is still adding doesn't count,
-/// because the partition's redundancy doesn't depend on it yet.
+/// because the partition's redundancy doesn't depend on it yet. Neither does an offline replica, because the broker
+/// must keep serving its other disks.
 fn has_copy(entry: &PartitionEntry, id: NodeId) -> bool {
-    entry.replicas.contains(&id) && !entry.adding.contains(&id)
+    entry.replicas.contains(&id) && !entry.adding.contains(&id) && !entry.offline.contains(&id)
 }
 
 #[cfg(test)]

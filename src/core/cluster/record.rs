@@ -191,6 +191,7 @@ mod tests {
             unclean_epoch: Some(LeaderEpoch(2)),
             adding: vec![node(4)],
             removing: vec![node(5)],
+            offline: Vec::new(),
         };
         let broker = BrokerEntry {
             epoch: BrokerEpoch(17),
@@ -267,6 +268,17 @@ mod tests {
             MetadataRecord::Token(crate::samples::delegation_token("t", "a")),
             MetadataRecord::RemoveToken { id: "t".into() },
         ]
+    }
+
+    #[test]
+    fn offline_replicas_round_trip() {
+        let mark = |mut record| {
+            let MetadataRecord::Partition { entry, .. } = &mut record else { return None };
+            entry.offline = vec![NodeId(3)];
+            Some(record)
+        };
+        let records: Vec<_> = samples().into_iter().filter_map(mark).collect();
+        assert!(!check(records, MetadataRecord::encode, MetadataRecord::decode).is_empty());
     }
 
     #[test]

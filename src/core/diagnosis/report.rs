@@ -60,7 +60,7 @@ impl Report {
     pub fn new(facts: &Facts, finished_ms: i64) -> Self {
         let addresses = facts.layout.brokers.iter().flat_map(|broker| broker.addresses.clone()).collect();
         let cluster = facts.layout.cluster.clone();
-        let disks = facts.nodes.keys().filter_map(|id| DiskUse::of(facts, *id)).collect();
+        let disks = facts.nodes.keys().flat_map(|id| DiskUse::all_of(facts, *id)).collect();
         let work = |id| StorageWork::of(facts.nodes.get(&id).map_or(&[], Vec::as_slice));
         let storage = facts.layout.brokers.iter().map(|broker| (broker.id, work(broker.id))).collect();
         let silent = facts.layout.brokers.iter().filter(|broker| !facts.nodes.contains_key(&broker.id));

@@ -6,7 +6,8 @@ use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, names, size, time};
 use crate::storage_work::StorageWork;
 use ringlog_base::{Order, plural};
-use ringlog_metrics::condition::{Condition, StoreWork};
+use ringlog_metrics::condition::{Condition, PartitionNames, StoreWork};
+use ringlog_metrics::dirs::DirState;
 use ringlog_metrics::incidents::{Incident, IncidentKind};
 use ringlog_metrics::layout::{Cleanup, Topic};
 
@@ -32,8 +33,14 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     for (id, conditions) in &facts.nodes {
         found.extend(space(facts, *id, conditions).map(|finding| finding.on(*id)));
         found.extend(StorageWork::of(conditions).finding(*id).map(|finding| finding.on(*id)));
+        found.extend(log_dirs(*id, conditions).into_iter().map(|finding| finding.on(*id)));
         found.extend(damage(*id, conditions).into_iter().map(|finding| finding.on(*id)));
-        let mut of_node: Vec<Finding> = conditions.iter().filter_map(|it| of_condition(*id, it)).collect();
+        let is_offline = |path: &str| {
+            conditions.iter().any(|it| matches!(it, Condition::LogDir { dir, state: DirState::Offline, .. } if path.starts_with(dir)))
+        };
+        let is_known = |it: &&Condition| matches!(it, Condition::DirUnusable { dir, .. } if is_offline(dir));
+        let mut of_node: Vec<Finding> =
+            conditions.iter().filter(|it| !is_known(it)).filter_map(|it| of_condition(*id, it)).collect();
         // Several shards report the same disk.
         of_node.order_by_key(|finding| finding.kind);
         of_node.dedup_by(|one, other| one.kind == other.kind && one.kind != Kind::RecordsLost);
@@ -76,6 +83,44 @@ fn of_condition(id: i32, condition: &Condition) -> Option<Finding> {
         Condition::Incident(incident) => return loss(id, incident),
         _ => return None,
     })
+}
+
+/// The findings about a broker's several directories, and about the replicas of a directory that is gone.
+fn log_dirs(id: i32, conditions: &[Condition]) -> Vec<Finding> {
+    let (mut found, mut offline) = (Vec::new(), PartitionNames::default());
+    for condition in conditions {
+        if let Condition::ReplicasOffline(PartitionNames { count, first }) = condition {
+            offline.count += count;
+            if offline.first.is_empty() {
+                offline.first.clone_from(first);
+            }
+        }
+    }
+    for condition in conditions {
+        let Condition::LogDir { dir, state, why, .. } = condition else { continue };
+        found.extend(match state {
+  DirState::Online => None,
+  DirState::Hung => Some(Kind::DiskHangs.error(
+   format!("The disk with {dir} of broker {id} hangs: a flush doesn't end."),
+   "Other in-sync replicas have taken over its partitions. The broker's other disks go on.",
+   "Look at the device (`dmesg`, `iostat -x`). The replicas return by themselves when the disk does.")),
+  DirState::Offline => Some(Kind::DiskFailed.error(
+   format!("The log directory {dir} of broker {id} is offline: {why}."),
+   match offline.count { 0 => "The broker's other disks go on.".to_owned(), _ => format!("The broker's other disks go on. Its offline replicas: {offline}.") },
+   format!(
+                    "Repair or mount the disk, and restart the broker. For a new disk, run `ringlog disk format {dir}` before \
+                     the restart: its replicas are then copied from the other brokers."
+   ))),
+ });
+    }
+    if found.is_empty() && offline.count > 0 {
+        found.push(Kind::DiskFailed.error(
+  format!("Broker {id} no longer has the disk with its replicas of {offline}."),
+  "No other replica leads these partitions, and an empty log must not, because the disk may have the only copy of their records.",
+  "Start the brokers with their other replicas, or put the disk back into log.dirs. To give up the records, run \
+             `ringlog cluster elect --unclean`."));
+    }
+    found
 }
 
 fn loss(id: i32, Incident { kind, name, ago_ms, .. }: &Incident) -> Option<Finding> {
@@ -181,6 +226,13 @@ fn space(facts: &Facts, id: i32, conditions: &[Condition]) -> Option<Finding> {
         advice = format!(
             "Find the other files (`du -ahx {dir} | sort -h | tail`, then the rest of that file system), and move or \
              delete those that aren't the broker's. If they have to stay: {advice}"
+        );
+    }
+    if disk.detail.is_some()
+        && DiskUse::all_of(facts, id).iter().any(|other| other.free_percent() >= 2 * LOW_PERCENT)
+    {
+        advice = format!(
+            "Another disk of the broker has room: `ringlog disk balance {id}` moves replicas there. Otherwise: {advice}"
         );
     }
     Some(Kind::DiskSpace.error(problem, format!("{effect}{users}"), advice).at(level))

@@ -5,6 +5,7 @@ pub mod checkpoint;
 mod codec;
 pub mod compact;
 pub mod damage;
+pub mod dirs;
 pub mod epochs;
 pub mod history;
 pub mod journal;

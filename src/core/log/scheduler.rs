@@ -272,6 +272,12 @@ impl DiskScheduler {
         }
     }
 
+    /// The share of the last window in which the busiest shard had a commit in progress.
+    #[must_use]
+    pub fn busy_percent(&self) -> u64 {
+        self.last.busy_percent.min(100)
+    }
+
     #[must_use]
     pub fn load(&self) -> DiskLoad {
         self.load

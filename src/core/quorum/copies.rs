@@ -21,6 +21,15 @@ pub struct MergedLog {
     pub is_intact: [bool; 2],
 }
 
+impl MergedLog {
+    /// Orders the logs of a node's several directories. The greatest is the newest.
+    #[must_use]
+    pub fn rank(&self) -> impl Ord + use<> {
+        let is_used = !self.frames.is_empty() || self.log.damage.is_some();
+        (progress(&self.log), is_used, self.log.damage.is_none())
+    }
+}
+
 /// Reads a log from its files. A file that is missing or can't be read is given as empty.
 ///
 /// # Errors
@@ -73,7 +82,7 @@ pub fn extend_crc(crc: u32, bytes: &[u8]) -> u32 {
 
 /// A sort key that shows which of two copies of a voter's log is newer. The copies begin with different frames if only
 /// one file was rewritten.
-fn progress(log: &LogContent) -> impl Ord {
+fn progress(log: &LogContent) -> impl Ord + use<> {
     (log.term, log.commit, log.last(), log.vote.is_some(), log.end)
 }
 

@@ -63,8 +63,12 @@ pub enum PartitionOp {
         /// The epoch to look up.
         epoch: LeaderEpoch,
     },
-    /// Size on disk and log start offset, for DescribeLogDirs and for responses that include the log start offset.
+    /// The log start offset, for responses that include it.
     Describe,
+    /// Where the log is on this broker. With `move_to`, the index of a log directory, the log first begins to move there.
+    Locate {
+        move_to: Option<usize>,
+    },
     /// End a producer's transaction in this partition. The reply is `Produced`.
     Mark(MarkOp),
     /// Check whether a producer has an open transaction in this partition. If not, the reply has a guard: a condition
@@ -219,12 +223,9 @@ pub enum PartitionReply {
         end_offset: Offset,
     },
     /// Reply to `Describe`.
-    Described {
-        error: ErrorCode,
-        /// Total size of the segments.
-        size_bytes: u64,
-        log_start_offset: Offset,
-    },
+    Described { error: ErrorCode, log_start_offset: Offset },
+    /// Reply to `Locate`: the log and, while it moves, its copy.
+    Located { error: ErrorCode, logs: Vec<LogLocation> },
     /// Reply to `Guard`.
     Guarded {
         error: ErrorCode,
@@ -341,4 +342,14 @@ impl ReadReply {
     pub fn bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
     }
+}
+
+/// A log in one of a broker's directories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogLocation {
+    /// The index of the directory.
+    pub dir: usize,
+    pub size_bytes: u64,
+    /// `Some` for the copy of a log that is moving: the number of offsets that it lacks.
+    pub offset_lag: Option<i64>,
 }

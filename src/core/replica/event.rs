@@ -59,7 +59,7 @@ pub struct Assignment {
     /// Whether the metadata has this process's own registration. If the registration is that of an earlier process,
     /// this replica must not lead: it may lack records that the earlier process wrote under the same leader epoch.
     pub registered: bool,
-    /// Followers that the active controller wouldn't let join the ISR, because their brokers are demoted.
+    /// Followers that the active controller wouldn't let join the ISR, because they are offline or their brokers are demoted.
     pub barred: Vec<NodeId>,
     /// Whether this broker has probably been replaced as the leader. It keeps its state, but serves no client.
     pub is_withdrawn: bool,

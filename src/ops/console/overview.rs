@@ -65,7 +65,7 @@ pub(crate) fn free_space(cluster: &Cluster<'_>) -> Result<Vec<(i32, i64)>, Probl
         return Ok(Vec::new());
     }
     let disks = disks(cluster, &described)?;
-    let free = |(id, disk): (&i32, &Outcome<Disks>)| Some((*id, disk.as_ref().ok()?.0.first()?.usable_bytes));
+    let free = |(id, disk): (&i32, &Outcome<Disks>)| Some((*id, disk.as_ref().ok()?.fullest()?.usable_bytes));
     Ok(disks.iter().filter_map(free).collect())
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn cluster(
     let is_refused = disks.values().any(Result::is_err);
     let broker = |broker: &DescribeClusterBroker| {
         let disk = disks.get(&broker.broker_id);
-        let space = disk.and_then(|disk| disk.as_ref().ok()?.0.first());
+        let space = disk.and_then(|disk| disk.as_ref().ok()?.fullest());
         let share = shares.get(&broker.broker_id).copied().unwrap_or_default();
         json!({
             "id": broker.broker_id, "host": &*broker.host, "port": broker.port, "rack": broker.rack.as_deref(),

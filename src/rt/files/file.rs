@@ -74,6 +74,7 @@ impl DirectFile {
 
     async fn write_block(&self, position: u64, block: &Rc<Block>, durable: bool) -> Result<(), IoError> {
         assert!(position.is_multiple_of(BLOCK), "a direct write begins at a block, not at {position}");
+        let _permit = if durable { None } else { self.files.admit_call().await };
         let mut done = 0;
         while done < block.len() {
             let (ring, at) = (self.files.ring(), position + done as u64);
@@ -100,6 +101,7 @@ impl DirectFile {
     /// Fills a block from the file and returns the number of bytes read, which is less than the block's length at the
     /// end of the file.
     async fn read_block(&self, position: u64, block: &Rc<Block>) -> Result<usize, IoError> {
+        let _permit = self.files.admit_call().await;
         let mut done = 0;
         while done < block.len() {
             let result = self.files.ring().read(self.fd(), position + done as u64, block, done).await;
@@ -168,6 +170,7 @@ impl OpenFile for DirectFile {
     }
 
     async fn sync(&self) -> Result<(), IoError> {
+        let _permit = self.files.admit_call().await;
         let result = self.files.ring().sync(self.fd()).await;
         self.bytes_or_error(result, FileOperation::Sync).map(drop)
     }

@@ -15,13 +15,16 @@ mod tests;
 use buf::DirectBuf;
 pub(super) use deletion::Deleter;
 use file::DirectFile;
+pub(super) use names::Anchor;
 pub use names::{check_writable, inodes as disk_inodes, space as disk_space};
 
 use super::blocking::BlockingThread;
 use super::memory::{Arena, Block, LoanTable};
 use super::ring::Ring;
+use super::thread_waker::ThreadWaker;
 use error::{FileOperation, check_path};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
+use ringlog_base::{Permit, Semaphore};
 use ringlog_io::{File, FileSystem, FlushScope, IoError, WriteBuf};
 use std::cell::OnceCell;
 use std::os::fd::OwnedFd;
@@ -30,7 +33,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A shard's access to the data directory, which all shards share. Its memory comes from the shard's arena.
+/// A shard's access to a data directory, which all shards share. Its memory comes from the shard's arena.
 #[derive(Clone)]
 pub struct DirectFiles {
     inner: Rc<Inner>,
@@ -41,6 +44,10 @@ struct Inner {
     /// `dir`, kept open for flushes while no descriptor is free. `None` if it couldn't be opened at the start.
     root: Option<Arc<OwnedFd>>,
     flush_scope: FlushScope,
+    anchor: Option<Anchor>,
+    /// With several directories, limits the reads, writes and flushes in progress. A disk that hangs would otherwise occupy
+    /// all the threads that make these calls, which the kernel or the ring shares among the disks.
+    calls: Option<Rc<Semaphore>>,
     ring: Rc<Ring>,
     blocking: Rc<BlockingThread>,
     deleter: Arc<Deleter>,
@@ -50,23 +57,49 @@ struct Inner {
     zeros: OnceCell<Rc<Block>>,
 }
 
-/// The arguments from which a shard builds its `DirectFiles`.
-pub(super) struct DirectFilesSetup {
-    pub(super) dir: PathBuf,
+/// A directory that has passed the checks of the start.
+#[derive(Clone)]
+pub(super) struct PreparedDir {
+    pub(super) path: PathBuf,
     pub(super) flush_scope: FlushScope,
-    pub(super) ring: Rc<Ring>,
-    pub(super) blocking: Rc<BlockingThread>,
     pub(super) deleter: Arc<Deleter>,
-    pub(super) arena: Rc<Arena>,
+    /// `Some` if the process has several directories.
+    pub(super) anchor: Option<Anchor>,
 }
 
 impl DirectFiles {
-    pub(super) fn new(setup: DirectFilesSetup) -> Self {
-        let DirectFilesSetup { dir, flush_scope, ring, blocking, deleter, arena } = setup;
-        let (loans, zeros) = (LoanTable::new(), OnceCell::new());
-        let root = names::open_dir(&dir).ok().map(Arc::new);
-        DirectFiles {
-            inner: Rc::new(Inner { dir, root, flush_scope, ring, blocking, deleter, loans, arena, zeros }),
+    /// One for each directory. Each has a blocking thread of its own, so that a disk that hangs stops no other.
+    pub(super) fn for_each_dir(
+        dirs: &[PreparedDir],
+        ring: &Rc<Ring>,
+        arena: &Rc<Arena>,
+        waker: &Arc<ThreadWaker>,
+    ) -> Vec<Self> {
+        let (loans, calls_max) =
+            (LoanTable::new(), (dirs.len() > 1).then(|| ring.share_among_disks(dirs.len())));
+        let files = |PreparedDir { path, flush_scope, deleter, anchor }| DirectFiles {
+            inner: Rc::new(Inner {
+                root: names::open_dir(&path).ok().map(Arc::new),
+                dir: path,
+                flush_scope,
+                anchor,
+                calls: calls_max.map(|max| Rc::new(Semaphore::new(max))),
+                ring: Rc::clone(ring),
+                blocking: Rc::new(BlockingThread::new("blocking", Arc::clone(waker))),
+                deleter,
+                loans: Rc::clone(&loans),
+                arena: Rc::clone(arena),
+                zeros: OnceCell::new(),
+            }),
+        };
+        dirs.iter().cloned().map(files).collect()
+    }
+
+    /// Waits until the disk may get another call, other than a durable write.
+    async fn admit_call(&self) -> Option<Permit> {
+        match &self.inner.calls {
+            Some(calls) => Some(calls.acquire(1).await),
+            None => None,
         }
     }
 
@@ -93,7 +126,7 @@ impl DirectFiles {
         &self.inner.ring
     }
 
-    fn blocking(&self) -> &BlockingThread {
+    pub(super) fn blocking(&self) -> &BlockingThread {
         &self.inner.blocking
     }
 
@@ -126,8 +159,11 @@ impl DirectFiles {
     ) -> Result<R, IoError> {
         check_path(path, operation)?;
         let path = self.inner.dir.join(path);
-        let at = path.clone();
-        let result = self.blocking().run(move || work(&at)).await;
+        let (at, anchor) = (path.clone(), self.inner.anchor.clone());
+        let result = self
+            .blocking()
+            .run(move || anchor.map_or(Ok(()), |it| it.check()).and_then(|()| work(&at)))
+            .await;
         result.map_err(|error| error::from_std(&error, operation, &path))
     }
 
@@ -198,7 +234,7 @@ impl FileSystem for DirectFiles {
                 return Ok(());
             }
         }
-        let dir = Rc::new(opened?);
+        let (dir, _permit) = (Rc::new(opened?), self.admit_call().await);
         match self.ring().sync_all(&dir).await {
             0.. => Ok(()),
             code => Err(error::from_code(-code, FileOperation::SyncDir, &self.inner.dir.join(path))),

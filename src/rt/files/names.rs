@@ -17,6 +17,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Arc;
 
 /// Opens a file for direct reads and writes. With `create`, a missing file is created, an existing file is truncated,
 /// and symbolic links aren't followed, because root may run this in another user's folder.
@@ -165,4 +166,28 @@ fn file_system(path: &Path) -> io::Result<libc::statvfs> {
     }
     // SAFETY: the call succeeded, so it has initialized `stat`.
     Ok(unsafe { stat.assume_init() })
+}
+
+/// A file that shows whether a directory is still the same. After an unmount, its paths would lead to the disk below, and
+/// after a deletion, writes to open files would go nowhere.
+#[derive(Clone)]
+pub(crate) struct Anchor {
+    path: Arc<Path>,
+    device: u64,
+    inode: u64,
+}
+
+impl Anchor {
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        fs::metadata(path).ok().map(|it| Anchor { path: path.into(), device: it.dev(), inode: it.ino() })
+    }
+
+    /// Fails with ENODEV if the file is gone, or is another file.
+    pub(super) fn check(&self) -> io::Result<()> {
+        match fs::metadata(&self.path) {
+            Ok(it) if (it.dev(), it.ino()) == (self.device, self.inode) => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Err(io::Error::from_raw_os_error(libc::ENODEV)),
+        }
+    }
 }

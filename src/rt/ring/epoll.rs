@@ -74,6 +74,10 @@ impl Epoll {
         }
     }
 
+    pub(super) fn share_among_disks(&mut self, disks: usize) -> usize {
+        self.files.share_among_disks(disks)
+    }
+
     pub(super) fn submit_sends(&mut self) {
         for Submission { slot, fd, call: from } in self.sends.drain(..) {
             // SAFETY: the slot keeps the memory alive, and the kernel only reads it.

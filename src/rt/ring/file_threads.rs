@@ -24,6 +24,8 @@ type Job = Submission<FileCall>;
 
 pub(super) struct FileThreads {
     shard_waker: Arc<ThreadWaker>,
+    /// The threads that several disks may have beyond the limits above.
+    extra_threads: usize,
     /// The channel to each thread.
     threads: Vec<SyncSender<Job>>,
     /// The threads without a job. The last one is used first, because its memory is still in the processor's cache.
@@ -40,6 +42,7 @@ impl FileThreads {
         let (result_sender, results) = sync_channel(THREADS_MAX);
         FileThreads {
             shard_waker,
+            extra_threads: 0,
             threads: Vec::new(),
             idle: Vec::new(),
             waiting_durable: VecDeque::new(),
@@ -47,6 +50,14 @@ impl FileThreads {
             results,
             result_sender,
         }
+    }
+
+    /// Leaves the usual number of threads even if all other disks hang. Returns the limit that the caller has to set for each
+    /// disk. A journal has fewer durable writes in progress than that.
+    pub(super) fn share_among_disks(&mut self, disks: usize) -> usize {
+        self.extra_threads = 2 * CALLS_MAX * (disks - 1);
+        (self.result_sender, self.results) = sync_channel(THREADS_MAX + self.extra_threads);
+        CALLS_MAX
     }
 
     /// Hands a call to a thread as soon as one is free. If the process may not start even one thread, the shard makes
@@ -73,8 +84,8 @@ impl FileThreads {
     fn dispatch(&mut self) {
         loop {
             let busy = self.threads.len() - self.idle.len();
-            let may_begin = (!self.waiting_durable.is_empty() && busy < THREADS_MAX)
-                || (!self.waiting_others.is_empty() && busy < CALLS_MAX);
+            let may_begin = (!self.waiting_durable.is_empty() && busy < THREADS_MAX + self.extra_threads)
+                || (!self.waiting_others.is_empty() && busy < CALLS_MAX + self.extra_threads);
             if !may_begin || (self.idle.is_empty() && !self.start_thread()) {
                 return;
             }

@@ -265,6 +265,14 @@ impl Ring {
         matches!(&self.backend, Backend::Uring(uring) if uring.receive_pool.is_some())
     }
 
+    /// Provides threads for several disks. Returns how many calls each disk may have in progress beside its durable writes.
+    pub(super) fn share_among_disks(&self, disks: usize) -> usize {
+        match &self.backend {
+            Backend::Uring(uring) => uring.share_among_disks(disks),
+            Backend::Epoll(epoll) => epoll.borrow_mut().share_among_disks(disks),
+        }
+    }
+
     /// Whether a durable write or a flush is in flight.
     pub(super) fn is_flushing(&self) -> bool {
         self.flushes.get() > 0

@@ -17,6 +17,9 @@ const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 /// post about as many completions as the epoll backend takes at once.
 const BACKLOG_CALLS_MAX: usize = 25;
 
+/// The calls that one of several disks may have in progress for a shard.
+const DISK_CALLS_MAX: usize = 64;
+
 pub(super) struct Uring {
     uring: RefCell<IoUring>,
     /// The buffers for multishot receives. `None` before Linux 6.1.
@@ -37,6 +40,14 @@ impl Uring {
         uring.submit()?;
         let receive_pool = is_deferred.then(|| ReceivePool::register(&uring.submitter())).flatten();
         Ok(Uring { uring: RefCell::new(uring), receive_pool })
+    }
+
+    /// The kernel makes flushes on worker threads, and allows only four for each processor by default.
+    pub(super) fn share_among_disks(&self, disks: usize) -> usize {
+        let mut limits = [u32::try_from(2 * DISK_CALLS_MAX * disks).unwrap_or(u32::MAX), 0];
+        // Linux before 5.15 keeps its default.
+        let _ = self.uring.borrow().submitter().register_iowq_max_workers(&mut limits);
+        DISK_CALLS_MAX
     }
 
     /// Queues an entry. `reap` must take in all completions.

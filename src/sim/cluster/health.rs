@@ -128,7 +128,7 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
         let running = if cluster.exec.chance(50) { all.len() - 2 } else { 0 };
         check_damaged_replica(cluster, &all[running..]).await;
     }
-    if cluster.exec.chance(50) {
+    if cluster.exec.chance(50) && cluster.layout.fault_plan != super::FaultPlan::SeveralDisks {
         super::old_disk::restore_one_broker(cluster).await;
         check_histories(cluster).await;
     }
@@ -156,6 +156,11 @@ async fn check_scrubbed_replica(cluster: &Rc<Cluster>) {
     }
     wait_for_repair(cluster, repair).await;
     wait_until_healthy(cluster).await;
+    check_own_copies(cluster, node).await;
+}
+
+/// Kills all other nodes, and checks that a broker serves every record by itself.
+pub(super) async fn check_own_copies(cluster: &Rc<Cluster>, node: &SimNode) {
     let others = cluster.nodes.iter().filter(|other| other.id() != node.id());
     others.for_each(|other| other.end_now(ProcessEnd::Kill));
     let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();

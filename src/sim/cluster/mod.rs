@@ -44,6 +44,8 @@ mod replicated;
 mod returning;
 mod router;
 #[cfg(feature = "slow-tests")]
+mod several_disks;
+#[cfg(feature = "slow-tests")]
 mod shares;
 #[cfg(feature = "slow-tests")]
 mod streams;
@@ -58,6 +60,7 @@ use super::broker::SimNode;
 use super::client::CREATE_TOPICS;
 use super::exec::{Exec, TaskGroup};
 use super::history::PartitionHistory;
+use super::moves;
 use super::net::Network;
 use super::workload::{EndTasksOnDrop, SimPartition, topic_name};
 use ringlog_base::SortedMap;
@@ -104,6 +107,8 @@ pub(crate) enum FaultPlan {
     Usual,
     /// The same faults, while voters join and leave the metadata quorum. At first one broker is the only voter.
     VotersChange,
+    /// The usual faults, while the replicas of each broker move between its three disks.
+    SeveralDisks,
     /// One disk after another hangs. There are no other faults.
     DisksHang,
     /// The usual faults with `durability = replicated`. The cluster recovers between two crashes, so that the process
@@ -226,6 +231,8 @@ impl Cluster {
     /// Returns the number of records that were acknowledged during the faults.
     async fn run_workload(self: Rc<Self>) -> usize {
         tracing::info!(shape = ?self.layout, "a cluster starts");
+        let has_several_disks = self.layout.fault_plan == FaultPlan::SeveralDisks;
+        self.nodes.iter().filter(|_| has_several_disks).for_each(|node| node.add_disks(2));
         self.nodes.iter().for_each(SimNode::launch);
         for topic in 0..1 + u32::try_from(self.exec.below(2)).expect("small") {
             let partitions = 1 + i32::try_from(self.exec.below(3)).expect("small");
@@ -238,7 +245,7 @@ impl Cluster {
         // Runs that wait for a recovery between their faults last for up to minutes of simulated time.
         let pause_max_us = match self.layout.fault_plan {
             FaultPlan::DisksHang | FaultPlan::Replicated => 150_000,
-            FaultPlan::Usual | FaultPlan::VotersChange => 30_000,
+            FaultPlan::Usual | FaultPlan::VotersChange | FaultPlan::SeveralDisks => 30_000,
         };
         for (id, place) in (0..).zip(self.random_partitions(4)) {
             self.spawn(producer::Producer::new(self.clone(), id, place).run(pause_max_us));
@@ -250,6 +257,15 @@ impl Cluster {
         // metadata changes.
         if self.exec.chance(50) && self.layout.fault_plan != FaultPlan::DisksHang {
             self.spawn(reassignments::run(self.clone()));
+        }
+        for node in self.nodes.iter().filter(|_| has_several_disks) {
+            let (cluster, node) = (self.clone(), node.clone());
+            self.spawn(async move {
+                moves::move_at_random(&cluster.exec, &node, 300_000, || !cluster.faults_over.get()).await;
+                if node.id() <= cluster.layout.brokers {
+                    moves::wait_for_moves(&cluster.exec, &node).await;
+                }
+            });
         }
         if self.layout.fault_plan == FaultPlan::VotersChange {
             self.spawn(voters::change(self.clone()));

@@ -41,3 +41,10 @@ fn equal_seeds_give_equal_runs() {
         assert_ne!(previous.replace(outcome.trace), Some(outcome.trace), "another seed is another run");
     });
 }
+
+#[cfg(feature = "slow-tests")]
+#[test]
+fn acknowledged_records_survive_moves_between_disks() {
+    let runs = Seeds::new(1, 40).run(|seed| run(seed, FaultPlan::SeveralDisks));
+    runs.assert_mean_above(300.0, "acknowledged records", |run| run.acknowledged as u64);
+}

@@ -178,6 +178,12 @@ impl Disk {
         self.0.state.borrow().names.files.keys().any(|path| path.to_string_lossy().ends_with(ending))
     }
 
+    /// Whether a folder with this name has a file or a folder.
+    pub fn has_entry_in(&self, folder: &str) -> bool {
+        let names = &self.0.state.borrow().names;
+        names.files.keys().chain(&names.dirs).any(|path| path.parent().is_some_and(|it| it.ends_with(folder)))
+    }
+
     /// Whether an injected fault is pending or active.
     pub fn has_fault(&self) -> bool {
         self.0.fault.get().is_some()

@@ -131,7 +131,7 @@ impl Machine {
                 world: world.clone(),
                 conf: StorageConf { shard: ShardId(shard), ..conf.clone() },
                 metrics: self.metrics(),
-                reserve: Reserve::new(world.clone(), Path::new("."), conf.journal_bytes),
+                reserve: Reserve::new(world.clone(), world.disk.clone(), Path::new("."), conf.journal_bytes),
                 disk: disk.clone(),
             });
             let owner = Rc::downgrade(&self.model);

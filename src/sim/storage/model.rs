@@ -174,7 +174,7 @@ impl LogOwner for Model {
                 (0, Some(&"hangs")) => trouble.push("works"),
                 _ => {}
             },
-            StorageEvent::Space { .. } | StorageEvent::MayOpen(_) | StorageEvent::Compacted { .. } => {}
+            StorageEvent::Moved { .. } | StorageEvent::MayOpen(_) | StorageEvent::Compacted { .. } => {}
             event => panic!("unexpected: {event:?}"),
         }
     }

@@ -95,6 +95,11 @@ pub enum Command {
         #[command(subcommand)]
         command: ContextCommand,
     },
+    /// Balance, drain, cordon or replace the disks of a broker that has several (log.dirs).
+    Disk {
+        #[command(subcommand)]
+        command: DiskCommand,
+    },
     /// List and abort transactions.
     Txn {
         #[command(subcommand)]
@@ -320,4 +325,18 @@ impl ConfigFlags {
     pub fn are_given(&self) -> bool {
         self.config.is_some() || self.data_dir.is_some() || !self.set.is_empty()
     }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum DiskCommand {
+    /// Confirm that an empty directory is on a new disk. Run it on the broker's machine, with the disk mounted.
+    ///
+    /// While one of its disks is missing, a broker uses no empty directory without this confirmation, because it may be a bare
+    /// mount point. The command deletes nothing.
+    Format {
+        /// An entry of log.dirs.
+        dir: PathBuf,
+    },
+    #[command(flatten)]
+    Any(ringlog_commands::disk::DiskCommand),
 }

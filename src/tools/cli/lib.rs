@@ -31,7 +31,7 @@ pub use features::MISSING_FEATURES;
 pub use ringlog_commands::check_client_settings;
 pub use ringlog_schemas::{DECODER_ARGUMENT, run_decoder};
 
-use args::{Command, ConfigCommand, ConfigFlags, GroupCommand};
+use args::{Command, ConfigCommand, ConfigFlags, DiskCommand, GroupCommand};
 use logging::ProcessLog;
 use ringlog_base::escape::printable_lines;
 use ringlog_commands::Task;
@@ -52,6 +52,10 @@ pub fn run(cli: &Cli) -> u8 {
         Command::Topic { command } => ringlog_commands::run(Task::Topic(command.clone())),
         Command::Produce(flags) => ringlog_commands::run(Task::Produce(flags.clone())),
         Command::Consume(flags) => ringlog_commands::run(Task::Consume(flags.clone())),
+        Command::Disk { command: DiskCommand::Any(command) } => {
+            ringlog_commands::run(Task::Disk(command.clone()))
+        }
+        Command::Disk { command: DiskCommand::Format { dir } } => format_dir(dir),
         Command::Txn { command } => ringlog_commands::run(Task::Txn(command.clone())),
         Command::Check { json, flags } => match check::run(*json, flags) {
             Ok(status) => return status,
@@ -128,6 +132,15 @@ fn run_node(conf: BrokerConf, log: ProcessLog, recent: RecentLog) -> Result<(), 
     let node = Node::open(conf, Box::new(move || Rc::new(log.clone())), recent)?;
     ringlog_pages::serve(node.handle(), node.cluster_id(), node.conf(), node.metrics(), node.admin_tls()?)?;
     node.run()
+}
+
+fn format_dir(dir: &std::path::Path) -> Result<(), Vec<String>> {
+    ringlog_node::format_dir(dir).map_err(|problem| vec![problem])?;
+    print_line(&format!(
+        "{} is marked as a new disk; the broker uses it from its next start on",
+        dir.display()
+    ));
+    Ok(())
 }
 
 fn explain(key: Option<&str>, flags: &ConfigFlags) -> Result<(), Vec<String>> {

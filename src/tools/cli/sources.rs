@@ -7,6 +7,7 @@ use ringlog_commands::VARIABLES;
 use ringlog_commands::pages::DataDirFlags;
 use ringlog_conf::{ConfigLayers, OwnNetwork, ValueSource};
 use ringlog_rt::check_private;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 /// The container images set this variable. It brings their defaults, and the variables of Kafka's images.
@@ -84,6 +85,10 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
             layers.set(key, &value, ValueSource::Flag(flag.to_owned()));
         }
     }
+    if flags.data_dir.is_some() && !layers.value("log.dirs").0.is_empty() {
+        // The flag beats the file and the environment.
+        layers.set("log.dirs", "", ValueSource::Flag("--data-dir".to_owned()));
+    }
     for pair in &flags.set {
         match pair.split_once('=') {
             Some((key, value)) => layers.set(key.trim(), value.trim(), ValueSource::Flag("--set".to_owned())),
@@ -101,12 +106,21 @@ pub(super) fn data_dir(flags: &DataDirFlags) -> Result<(PathBuf, bool), Vec<Stri
     let DataDirFlags { data_dir, config } = flags.clone();
     let has_config = config.is_some();
     let layers = layers(&ConfigFlags { config, data_dir, ..ConfigFlags::default() });
-    let (dir, source) = layers.value("data.dir");
-    let is_default = source == ValueSource::Default;
+    let is_default = ["data.dir", "log.dirs"].iter().all(|key| layers.value(key).1 == ValueSource::Default);
+    let dir = main_dir(&layers);
     if has_config && is_default && !layers.problems().is_empty() {
         return Err(layers.problems().to_vec());
     }
     Ok((dir.into(), has_config || !is_default))
+}
+
+/// The directory in which a broker has its socket and looks for new users: the first one that it can use.
+pub(super) fn main_dir(layers: &ConfigLayers) -> String {
+    let dirs = layers.log_dirs();
+    let has_broker = |dir: &&String| {
+        dirs.len() > 1 && UnixStream::connect(ringlog_pages::socket_path(dir.as_ref())).is_ok()
+    };
+    dirs.iter().find(has_broker).unwrap_or(&dirs[0]).clone()
 }
 
 #[cfg(test)]

@@ -47,6 +47,9 @@ impl TemporaryDir {
             }
             return Ok(None);
         }
+        if !layers.value("log.dirs").0.is_empty() {
+            return Err(format!("{key}: a broker that keeps nothing has one directory; leave log.dirs out"));
+        }
         if !layers.value("peer.listen").0.is_empty() {
             return Err(format!(
                 "{key}: a node of a cluster must remember its votes; set it only for a single broker"

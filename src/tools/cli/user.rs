@@ -141,7 +141,7 @@ fn mechanism(name: &str) -> Result<ScramMechanism, String> {
 /// Writes the commands to the data directory. If the broker is running, waits until it has executed them.
 fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
     let layers = sources::layers(flags);
-    let data_dir = PathBuf::from(layers.value("data.dir").0);
+    let data_dir = PathBuf::from(sources::main_dir(&layers));
     refuse_kafka(&data_dir)?;
     let folder = data_dir.join(new_users::FOLDER);
     let failed = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());

@@ -221,9 +221,14 @@ fn disk_use(dirs: &Disks) -> (Option<i64>, Option<i64>) {
     if dirs.0.is_empty() {
         return (None, None);
     }
-    let free = dirs.0.iter().map(|dir| dir.usable_bytes).try_fold(0_i64, |sum, free| {
-        Some(free).filter(|free| *free >= 0).and_then(|free| sum.checked_add(free))
-    });
+    let free = dirs
+        .0
+        .iter()
+        .filter(|dir| dir.error_code == 0)
+        .map(|dir| dir.usable_bytes)
+        .try_fold(0_i64, |sum, free| {
+            Some(free).filter(|free| *free >= 0).and_then(|free| sum.checked_add(free))
+        });
     (Some(dirs.replicas().map(|(.., bytes)| bytes).sum()), free)
 }
 
@@ -258,7 +263,7 @@ fn disks_report(brokers: &[i32], disks: &[DiskUse]) -> Report {
     }
     let silent = brokers.iter().filter(|id| !disks.iter().any(|disk| disk.broker == **id));
     let problems = silent.map(|id| format!("broker {id} hasn't reported its disk")).collect();
-    let report = Report { problems, ..Report::default() }.table(table);
+    let report = with_dirs(Report { problems, ..Report::default() }.table(table), disks);
     let mut tiered = Table::new(
         "tiered",
         &["broker", "local bytes", "remote bytes", "upload lag seconds", "store requests", "store errors"],
@@ -275,6 +280,40 @@ fn disks_report(brokers: &[i32], disks: &[DiskUse]) -> Report {
         ]);
     }
     if disks.iter().any(|disk| disk.store.is_some()) { report.table(tiered) } else { report }
+}
+
+/// Adds the state and the load of the directories of the brokers that have several.
+fn with_dirs(mut report: Report, disks: &[DiskUse]) -> Report {
+    let columns = &[
+        "broker",
+        "state",
+        "cordoned",
+        "replicas",
+        "busy percent",
+        "written bytes per second",
+        "read bytes per second",
+        "directory",
+    ];
+    let (mut table, number) =
+        (Table::new("directories", columns), |value: u64| i64::try_from(value).unwrap_or(i64::MAX));
+    for (DiskUse { broker, dir, .. }, it) in
+        disks.iter().filter_map(|disk| Some((disk, disk.detail.as_ref()?)))
+    {
+        table.row([
+            (*broker).into(),
+            it.state.as_str().into(),
+            it.is_cordoned.into(),
+            number(it.replicas).into(),
+            number(it.busy_percent).into(),
+            Cell::Bytes(number(it.written_bytes_per_second)),
+            Cell::Bytes(number(it.read_bytes_per_second)),
+            dir.as_str().into(),
+        ]);
+        report
+            .problems
+            .extend((!it.why.is_empty()).then(|| format!("{dir} of broker {broker} is offline: {}", it.why)));
+    }
+    if table.rows.is_empty() { report } else { report.table(table) }
 }
 
 async fn quorum(session: &mut Session) -> Result<Report, ClientError> {

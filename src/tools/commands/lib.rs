@@ -13,6 +13,7 @@
 //! | `top` | who uses a cluster, live |
 //! | `activity` | what Ringlog brokers say about their clients, which `top` reads |
 //! | `placement` | where replicas are: draining brokers, balancing, and more or fewer replicas |
+//! | `disk` | where replicas are within a broker: its log directories |
 //! | `maintenance` | lets other brokers lead while somebody works on one |
 //! | `stopping` | whether a node may stop now |
 //! | `version` | shows and raises `metadata.version` |
@@ -36,6 +37,7 @@ pub mod consume;
 mod contents;
 pub mod context;
 mod deletion;
+pub mod disk;
 mod doctor;
 mod elect;
 pub mod group;
@@ -91,6 +93,7 @@ pub enum Task {
     DescribeConfig(config::DescribeConfig),
     AlterConfig(config::AlterConfig),
     Cluster(cluster::ClusterCommand),
+    Disk(disk::DiskCommand),
     Txn(txn::TxnCommand),
     Acl(Box<acl::AclCommand>),
     Quota(quota::QuotaCommand),
@@ -117,6 +120,7 @@ impl Task {
             Task::DescribeConfig(flags) => &flags.brokers,
             Task::AlterConfig(flags) => &flags.brokers,
             Task::Cluster(command) => command.brokers(),
+            Task::Disk(command) => command.brokers(),
             Task::Txn(command) => command.brokers(),
             Task::Acl(command) => command.brokers(),
             Task::Quota(command) => command.brokers(),
@@ -212,6 +216,7 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         Task::Acl(command) => acl::run(session, command).await,
         Task::Quota(command) => quota::run(session, command).await,
         Task::Mirror(command) => mirror::run(session, command).await,
+        Task::Disk(command) => disk::run(session, command).await,
         Task::Txn(command) => txn::run(session, command).await,
     }
 }

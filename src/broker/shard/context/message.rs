@@ -131,12 +131,16 @@ pub enum ToPartitions {
     },
     /// How far each log was durable, according to the journals. This message arrives before the first `ApplyMetadata`,
     /// which opens the logs.
-    /// The content is the storage engine's `Replayed`. Naming the type would make all parts depend on the engine.
+    /// The content is a list of the storage engine's `Replayed`. Naming the type would make all parts depend on the engine.
     JournalsReplayed(Box<dyn Any + Send>),
     /// The metadata has changed. Open, assign and remove replicas accordingly, and answer when that is done.
     ApplyMetadata {
         from: Origin,
         scope: ChangeScope,
+    },
+    /// Answer when the metadata shows which replicas of this shard are offline.
+    AwaitOfflineReport {
+        from: Origin,
     },
     /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
     /// handled now.
@@ -432,7 +436,7 @@ pub enum ToMetadata {
     AnswerPeer { from: Origin, request: Box<PeerRequest> },
     /// Try again to open a partition that couldn't be opened.
     Reopen(TopicPartition),
-    /// To the first shard: the sender's log directory failed.
+    /// To the first shard: all log directories have failed.
     LogDirFailed,
     /// To the first shard: for how long the sender's records have waited for the disk, without any commit ending.
     DiskWaits { shard: ShardId, wait: Duration },

@@ -17,17 +17,21 @@ use ringlog_io::IoError;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
-use std::path::Path;
+use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
 
-/// The name of the epoch file in the data directory. Its single block contains two copies of the epoch and its bitwise
+/// The name of the epoch file in each data directory. Its single block contains two copies of the epoch and its bitwise
 /// complement, to detect and survive damage.
 const FILE: &str = "broker.epoch";
 
 /// How the last process has left the data directory. That depends on the `durability` of that process, not of this one.
-pub(super) async fn last(node: &NodeContext, dir: &Path) -> Option<LastRun> {
-    let (stored, clean) = (read(node, dir).await, node.clean_epoch().map(LastRun::Complete));
+pub(super) async fn last(node: &NodeContext, dirs: &EveryDir) -> Option<LastRun> {
+    let mut stored = Vec::new();
+    for dir in dirs.ready() {
+        let add = async { stored.extend(read(dir).await) };
+        if dir.all.are_several() { _ = node.within(HANG_TIME, add).await } else { add.await }
+    }
     // Of equal epochs, the clean shutdown counts.
-    stored.into_iter().chain(clean).max_by_key(|run| run.epoch())
+    stored.into_iter().chain(node.clean_epoch().map(LastRun::Complete)).max_by_key(|run| run.epoch())
 }
 
 /// Reports the partitions for which no replica is known to have the records that this broker lost in its crash. Call
@@ -52,14 +56,18 @@ pub(super) fn report_crash(node: &NodeContext) {
 
 /// Stores the epoch under which this broker has registered. This must be complete before its first heartbeat, because
 /// after that records may depend on it.
-pub(super) async fn write(node: &NodeContext, dir: &Path, epoch: BrokerEpoch) -> Result<(), IoError> {
+pub(super) async fn write(node: &NodeContext, dirs: &EveryDir, epoch: BrokerEpoch) -> Result<(), IoError> {
     let run = match node.conf().durability {
         DurabilityLevel::Durable => LastRun::Complete(epoch),
         DurabilityLevel::Replicated => LastRun::Crashed(epoch),
     };
     // A standalone node needs the file only to report a crash.
     let is_needed = node.conf().cluster.has_peers() || run == LastRun::Crashed(epoch);
-    let (files, path) = (node.world().files(), dir.join(FILE));
+    dirs.write(&|dir| Some(Box::pin(write_file(dir.clone(), run, is_needed)))).await
+}
+
+async fn write_file(dir: DataDir, run: LastRun, is_needed: bool) -> Result<(), IoError> {
+    let (files, path) = (&dir.files, dir.path.join(FILE));
     let file = match files.open(&path).await {
         Err(IoError::NotFound(_)) if !is_needed => return Ok(()),
         Err(IoError::NotFound(_)) => files.create(&path).await?,
@@ -70,11 +78,11 @@ pub(super) async fn write(node: &NodeContext, dir: &Path, epoch: BrokerEpoch) ->
     block.bytes_mut()[..32].copy_from_slice(&encode(run));
     file.write(0, &block.seal(BLOCK_BYTES)).await?;
     file.sync().await?;
-    files.sync_dir(dir).await
+    files.sync_dir(&dir.path).await
 }
 
-async fn read(node: &NodeContext, dir: &Path) -> Option<LastRun> {
-    let file = node.world().files().open(&dir.join(FILE)).await.ok()?;
+async fn read(dir: &DataDir) -> Option<LastRun> {
+    let file = dir.files.open(&dir.path.join(FILE)).await.ok()?;
     decode(&file.read(0, BLOCK_BYTES).await.ok()?)
 }
 

@@ -50,7 +50,7 @@ impl Health {
         self.is_port_closed.set(is_closed);
     }
 
-    /// A shard's log directory has failed. It isn't used again until the broker restarts.
+    /// All log directories have failed.
     pub(super) fn log_dir_failed(&self) {
         self.log_dir_failed.set(true);
         self.failed.notify();

@@ -30,26 +30,18 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::profile::OwnProfile;
 use ringlog_shard_context::view::MetadataWriter;
-use ringlog_storage::Reserve;
+use ringlog_storage::DataDir;
 use ringlog_wire::Str;
 use shutdown::Shutdown;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::path::PathBuf;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time between two checks whether there is something to log.
 const LOGGING_PAUSE: Duration = Duration::from_secs(1);
-
-/// The directory with the metadata log, the history ID and the broker epoch.
-#[derive(Clone)]
-pub struct MetadataDir {
-    pub path: PathBuf,
-    /// The disk space that is reserved for operations which free space.
-    pub reserve: Rc<Reserve>,
-}
 
 /// This shard's copy of the metadata and, on the first shard, this node's part in the quorum.
 pub struct Metadata {
@@ -74,17 +66,17 @@ impl Metadata {
     pub fn new(
         node: Rc<NodeContext>,
         view: MetadataWriter,
-        dir: MetadataDir,
+        dirs: Rc<[DataDir]>,
         profile: Rc<OwnProfile>,
         node_metrics: Arc<NodeMetrics>,
     ) -> Rc<Self> {
         let (health, shutdown) = (Rc::<Health>::default(), Rc::<Shutdown>::default());
         let quorum = node
             .is_first()
-            .then(|| MetadataQuorum::new(node.clone(), health.clone(), dir.clone(), profile, node_metrics));
-        let lifecycle = quorum
-            .clone()
-            .map(|quorum| BrokerLifecycle::new(node.clone(), quorum, health.clone(), shutdown.clone(), dir));
+            .then(|| MetadataQuorum::new(node.clone(), health.clone(), dirs.clone(), profile, node_metrics));
+        let lifecycle = quorum.clone().map(|quorum| {
+            BrokerLifecycle::new(node.clone(), quorum, health.clone(), shutdown.clone(), &dirs)
+        });
         let has_logger = node.is_first() && node.conf().cluster.has_peers();
         let logger = has_logger.then(|| RefCell::new(BrokerLogger::new(node.id())));
         Rc::new(Metadata {

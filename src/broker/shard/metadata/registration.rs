@@ -4,17 +4,18 @@
 use super::health::Health;
 use super::quorum::MetadataQuorum;
 use super::shutdown::Shutdown;
-use super::{MetadataDir, broker_epoch, random_id};
+use super::{broker_epoch, random_id};
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, HeartbeatReply, LastRun,
-    Registration,
+    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, HeartbeatReply, LOG_DIRS_KEY,
+    LastRun, MetadataVersion, Registration,
 };
 use ringlog_conf::ValueSource;
-use ringlog_shard_context::message::ShardMessage;
+use ringlog_shard_context::message::{ShardMessage, ToPartitions};
 use ringlog_shard_context::node::NodeContext;
+use ringlog_storage::{DataDir, EveryDir};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ pub(super) struct BrokerLifecycle {
     quorum: Rc<MetadataQuorum>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
-    dir: MetadataDir,
+    dirs: EveryDir,
     /// Why the active controller doesn't register this broker.
     rejection: RefCell<Option<String>>,
     /// The `Heartbeat::sequence` of the last heartbeat that was sent, and of the last one that was answered.
@@ -51,14 +52,14 @@ impl BrokerLifecycle {
         quorum: Rc<MetadataQuorum>,
         health: Rc<Health>,
         shutdown: Rc<Shutdown>,
-        dir: MetadataDir,
+        dirs: &Rc<[DataDir]>,
     ) -> Rc<Self> {
         Rc::new(BrokerLifecycle {
+            dirs: EveryDir::new(node.world(), dirs),
             node,
             quorum,
             health,
             shutdown,
-            dir,
             rejection: RefCell::default(),
             sent: Cell::new(0),
             answered: Cell::new(0),
@@ -77,14 +78,24 @@ impl BrokerLifecycle {
         }
         let incarnation = random_id(&self.node);
         let has_crashed =
-            matches!(broker_epoch::last(&self.node, &self.dir.path).await, Some(LastRun::Crashed(_)));
+            matches!(broker_epoch::last(&self.node, &self.dirs).await, Some(LastRun::Crashed(_)));
         let mut epoch = self.register(incarnation, None).await;
+        let dirs = &self.node.info().log_dirs;
+        if dirs.are_several() && self.quorum.metadata_version() < MetadataVersion::V0_4 {
+            self.quorum.give_up(format!("log.dirs: several directories need metadata.version {}. Start with the first directory alone, and \
+                 run `ringlog cluster version --raise` when all nodes are upgraded", MetadataVersion::V0_4));
+        }
         if self.quorum.has_given_up() {
             return;
         }
         self.install_now();
         self.node.world().spawn(self.clone().share_min_insync());
         self.quorum.wait_until_applied(self.quorum.index()).await;
+        if (dirs.are_several() || dirs.may_lack_logs())
+            && self.quorum.metadata_version() >= MetadataVersion::V0_4
+        {
+            self.report_dirs().await;
+        }
         if has_crashed {
             broker_epoch::report_crash(&self.node);
         }
@@ -93,6 +104,23 @@ impl BrokerLifecycle {
             self.keep_session(epoch).await;
             if self.stale_epoch.take() == Some(epoch) {
                 epoch = self.register(incarnation, Some(epoch)).await;
+            }
+        }
+    }
+
+    /// Tells the active controller which directories this broker has, and which replicas it lacks. The first heartbeat must
+    /// wait for that: an election of a missing replica would make the other eligible replicas ineligible.
+    async fn report_dirs(&self) {
+        for shard in self.node.every_shard() {
+            let () = self.node.ask(shard, |from| ToPartitions::AwaitOfflineReport { from }).await;
+        }
+        let (id, list) = (self.node.id(), self.node.conf().log_dirs.join(","));
+        while self.node.view().read().node_configs(id).get(LOG_DIRS_KEY) != Some(&list) {
+            let edits = vec![(LOG_DIRS_KEY.to_owned(), ConfigEdit::Set(list.clone()))];
+            if self.node.command(vec![Command::EditConfigs { target: ConfigTarget::Broker(id), edits }]).await
+                != [CommandOutcome::Done]
+            {
+                self.node.world().sleep(PAUSE).await;
             }
         }
     }
@@ -145,20 +173,20 @@ impl BrokerLifecycle {
                 peer: info.peer.clone(),
                 rack: info.rack.clone(),
                 shards: self.node.shards(),
-                last_run: broker_epoch::last(&self.node, &self.dir.path).await,
+                last_run: broker_epoch::last(&self.node, &self.dirs).await,
             };
             let outcome = self.node.command(vec![Command::RegisterBroker(registration)]).await.pop();
             let rejection = match outcome {
                 Some(CommandOutcome::Registered { epoch }) => {
-                    match broker_epoch::write(&self.node, &self.dir.path, epoch).await {
+                    match broker_epoch::write(&self.node, &self.dirs, epoch).await {
                         Ok(()) => {
                             self.rejection.replace(None);
                             self.tell_every_shard(|| ShardMessage::Registered(epoch));
                             return epoch;
                         }
                         Err(error) => {
-                            if error.is_shortage() {
-                                self.dir.reserve.wait_for_room("the broker's epoch", &error).await;
+                            for dir in self.dirs.ready().filter(|_| error.is_shortage()) {
+                                dir.reserve.wait_for_room("the broker's epoch", &error).await;
                             }
                             Some(CommandError::new(ErrorCode::KafkaStorageError, error.to_string()))
                         }

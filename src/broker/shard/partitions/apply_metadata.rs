@@ -4,14 +4,16 @@
 use super::copied_producers::CopiedProducers;
 use super::created::CreatedLogs;
 use super::damage::Damage;
+use super::disk_work::DiskWork;
 use super::incomplete::report_missing_logs;
+use super::offline::OfflineReplicas;
 use super::set_aside::{is_replica, set_damaged_aside, set_diverged_aside, set_strays_aside};
 use super::shortage::Shortage;
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, Origin, PartitionIndex, SortedSet, TopicId, TopicPartition};
-use ringlog_cluster::{ClusterState, Topic, owner_shard};
+use ringlog_base::{NodeId, Origin, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all};
+use ringlog_cluster::{ClusterState, MetadataVersion, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
-use ringlog_io::TimeSlice;
+use ringlog_io::{LocalBoxFuture, TimeSlice};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::history::Aging;
 use ringlog_replica::{Durability, Replica, ReplicaEvent, Rules};
@@ -20,10 +22,12 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::roles::{assign, is_last_replica, is_only_replica, is_relied_on};
 use ringlog_shard_replicas::tier::TierConf;
 use ringlog_shard_replicas::{Partition, Replicas};
-use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
+use ringlog_storage::{
+    ClosingLogs, DataDir, FoundLogs, LogConf, LogOpening, OpenError, OpenRequest, OpenedLog,
+};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::path::Path;
+
 use std::rc::Rc;
 
 /// Maximum number of logs that are opened concurrently.
@@ -37,6 +41,8 @@ pub(super) struct MetadataApplier {
     shortage: Rc<Shortage>,
     producers: Rc<CopiedProducers>,
     created: CreatedLogs,
+    work: Rc<DiskWork>,
+    offline: Rc<OfflineReplicas>,
 }
 
 impl MetadataApplier {
@@ -45,11 +51,16 @@ impl MetadataApplier {
         damage: Rc<Damage>,
         shortage: Rc<Shortage>,
         producers: Rc<CopiedProducers>,
-        data_dir: &Path,
+        dirs: &Rc<[DataDir]>,
     ) -> Rc<Self> {
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
-        let created = CreatedLogs::new(node.clone(), data_dir.to_owned());
-        Rc::new(MetadataApplier { created, node, replicas, damage, shortage, producers })
+        let (created, work) = (CreatedLogs::new(&node, dirs), DiskWork::new(node.clone()));
+        let offline = OfflineReplicas::new(&replicas, work.clone());
+        Rc::new(MetadataApplier { created, node, replicas, damage, shortage, producers, work, offline })
+    }
+
+    pub(super) fn offline(&self) -> &Rc<OfflineReplicas> {
+        &self.offline
     }
 
     /// Applies a change of the metadata to all replicas that it concerns, and answers when that is done.
@@ -66,9 +77,11 @@ impl MetadataApplier {
                 if !brokers.is_empty() {
                     partitions.extend(self.replicas_beside(&brokers));
                 }
+                let mut new = Vec::new();
                 for key in partitions {
-                    self.apply_partition(key, slice).await;
+                    self.apply_partition(key, slice, &mut new).await;
                 }
+                self.create_all(new).await;
             }
         }
         super::reversal::cut_logs(&self.replicas).await;
@@ -91,27 +104,83 @@ impl MetadataApplier {
     }
 
     async fn recover_all(self: &Rc<Self>) {
-        let here: VecDeque<TopicPartition> = {
+        let here: Vec<TopicPartition> = {
             let view = self.node.view().read();
             let all =
                 view.partitions().map(|(topic, partition, _)| TopicPartition { topic: topic.id, partition });
             all.filter(|key| self.owns(*key) && is_replica(&view, *key, self.node.id())).collect()
         };
-        let found = self.replicas.storage().list().await;
-        // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
-        let marks = self.created.read().await.ok().filter(|_| self.node.clean_epoch().is_none());
-        let marks = marks.unwrap_or_default();
-        self.open_all(here.clone(), LogOpening::Recover).await;
+        let storage = self.replicas.storage();
+        let found = storage.find_logs().await;
+        let marks = self.created.read().await;
+        let may_be_elsewhere = |key: &TopicPartition| {
+            let view = self.node.view().read();
+            let was_offline =
+                view.partition(*key).is_some_and(|entry| entry.offline.contains(&self.node.id()));
+            // Below this version, a broker has had its logs in one directory.
+            let may_lack_logs =
+                self.node.info().log_dirs.may_lack_logs() && view.metadata_version() >= MetadataVersion::V0_4;
+            may_lack_logs && storage.home(*key).is_none() && (was_offline || !marks.is_new(*key))
+        };
+        let (mut homeless, mut present): (Vec<_>, Vec<_>) =
+            here.iter().partition(|key| may_be_elsewhere(key));
+        self.offline.add_homeless(&homeless);
+        self.place(&present, &|key| storage.former_home(key));
+        present.retain(|key| !storage.is_offline(*key));
+        self.open_all(present.iter().copied().collect(), LogOpening::Recover).await;
         // A log that waits for its directory isn't lost. If nothing can be listed, opening has reported the error.
-        let waiting = self.replicas.storage().missing_files().logs;
-        let others = here.iter().copied().filter(|key| !waiting.contains_key(key)).collect();
-        found.iter().for_each(|found| report_missing_logs(&self.node, &others, found, &marks));
-        self.created.begin(here).await;
-        match found {
-            Ok(found) => set_strays_aside(&self.replicas, found).await,
-            Err(error) => tracing::warn!(%error, "could not look for logs of deleted partitions"),
+        let waiting = storage.missing_files();
+        present.retain(|key| !waiting.iter().any(|it| it.logs.contains_key(key)));
+        // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
+        let marks = if self.node.clean_epoch().is_none() { marks } else { Default::default() };
+        found.iter().for_each(|found| report_missing_logs(&self.node, &present, &found.logs, &marks));
+        self.created.begin(&here).await;
+        let moves = match found {
+            Ok(FoundLogs { logs, moves }) => {
+                set_strays_aside(&self.replicas, logs).await;
+                moves
+            }
+            Err(error) => {
+                tracing::warn!(%error, "could not look for logs of deleted partitions");
+                Vec::new()
+            }
+        };
+        storage.end_recovery();
+        for (key, dir) in moves.into_iter().filter(|(key, _)| self.replicas.all().contains_key(key)) {
+            _ = storage.move_log(key, dir);
         }
-        self.replicas.storage().end_recovery();
+        homeless.retain(|key| self.offline.admit(*key));
+        self.create_all(homeless).await;
+        self.offline.review(here);
+    }
+
+    /// Chooses the directories of the logs that have none. `wish` may name one.
+    fn place(&self, keys: &[TopicPartition], wish: &dyn Fn(TopicPartition) -> Option<usize>) {
+        let view = self.node.view().read();
+        self.replicas.storage().place(keys, wish, &|dir| view.is_cordoned(self.node.id(), dir));
+    }
+
+    fn by_dir(&self, keys: &[TopicPartition]) -> SortedMap<usize, Vec<TopicPartition>> {
+        let mut groups: SortedMap<_, Vec<_>> = SortedMap::new();
+        keys.iter().for_each(|key| {
+            groups.entry(self.replicas.storage().home(*key).unwrap_or(0)).or_default().push(*key)
+        });
+        groups
+    }
+
+    /// Runs work on logs that have the same directory. `None` if the work is overdue, and goes on in the background.
+    async fn on_disk<T: 'static>(
+        self: &Rc<Self>,
+        keys: &[TopicPartition],
+        work: impl AsyncFnOnce(&Rc<Self>) -> T + 'static,
+    ) -> Option<T> {
+        let (applier, dir) = (self.clone(), self.replicas.storage().home(keys[0]).unwrap_or(0));
+        let work: LocalBoxFuture<'static, T> = Box::pin(async move { work(&applier).await });
+        let outcome = self.work.run(dir, keys, work).await;
+        if outcome.is_none() {
+            self.offline.review(keys.iter().copied());
+        }
+        outcome
     }
 
     /// Opens the logs of several partitions.
@@ -145,57 +214,103 @@ impl MetadataApplier {
         let Some((count, (rules, log_conf, tier))) = wanted else { return self.drop_topic(id).await };
         let keys =
             (0i32..).take(count).map(|index| TopicPartition { topic: id, partition: PartitionIndex(index) });
-        let mut new = VecDeque::new();
+        let mut new = Vec::new();
         for key in keys.filter(|key| self.owns(*key)) {
-            let known = self.replicas.get_mut(key).map(|mut partition| {
-                partition.set_rules(rules, tier);
-                self.replicas.storage().configure(key, log_conf.clone());
-            });
-            let here = is_replica(&self.node.view().read(), key, self.node.id());
-            match known {
-                Some(()) => self.apply_partition(key, slice).await,
-                None if here => new.push_back(key),
-                None => {}
+            let is_open = self.configure(key, (rules, log_conf.clone(), tier));
+            if is_open || is_replica(&self.node.view().read(), key, self.node.id()) {
+                self.apply_partition(key, slice, &mut new).await;
             }
         }
         self.create_all(new).await;
     }
 
-    /// Creates and opens the logs of new replicas.
-    async fn create_all(self: &Rc<Self>, keys: VecDeque<TopicPartition>) {
-        if let Some(opening) = self.replicas.storage().create_dirs(keys.iter().copied()).await {
-            self.created.mark(keys.iter().copied()).await;
-            self.open_all(keys, opening).await;
-        }
+    /// Gives a replica its topic's settings. Returns whether the replica is open.
+    fn configure(
+        &self,
+        key: TopicPartition,
+        (rules, conf, tier): (Rules, LogConf, Option<TierConf>),
+    ) -> bool {
+        let Some(mut partition) = self.replicas.get_mut(key) else { return false };
+        partition.set_rules(rules, tier);
+        self.replicas.storage().of(key).configure(key, conf);
+        true
     }
 
-    /// Applies a partition's metadata. Opens the replica if this node now has the partition, and removes the replica if
-    /// it no longer has it.
-    async fn apply_partition(self: &Rc<Self>, key: TopicPartition, slice: &TimeSlice) {
+    /// Creates and opens the logs of new replicas, or opens them again after a failed attempt.
+    async fn create_all(self: &Rc<Self>, mut keys: Vec<TopicPartition>) {
+        keys.retain(|key| self.offline.admit(*key));
+        for &key in &keys {
+            self.replicas.storage().clear_remnants(key).await;
+        }
+        let (view, dirs) = (self.node.view(), &self.node.info().log_dirs);
+        self.place(&keys, &|key| dirs.take_wish(&view.read().topic_by_id(key.topic)?.name, key.partition.0));
+        let create_dirs = async |group: Vec<TopicPartition>| {
+            let own = group.clone();
+            let create = async move |it: &Rc<Self>| {
+                it.replicas.storage().of(own[0]).create_dirs(own.into_iter()).await
+            };
+            self.on_disk(&group, create).await.flatten().map(|opening| (group, opening))
+        };
+        let groups = join_all(self.by_dir(&keys).into_values().map(create_dirs)).await;
+        self.created.mark(&keys).await;
+        let open = async |(group, opening): (Vec<TopicPartition>, LogOpening)| {
+            let own = group.iter().copied().collect();
+            self.on_disk(&group, async move |it| it.open_all(own, opening).await).await;
+        };
+        join_all(groups.into_iter().flatten().map(open)).await;
+        self.offline.review(keys);
+    }
+
+    /// Applies a partition's metadata, and removes the replica if this node no longer has it. A replica that has to be opened
+    /// is added to `new`.
+    async fn apply_partition(
+        self: &Rc<Self>,
+        key: TopicPartition,
+        slice: &TimeSlice,
+        new: &mut Vec<TopicPartition>,
+    ) {
         if !self.owns(key) {
             return;
         }
         slice.yield_if_over(self.node.world()).await;
-        let here = is_replica(&self.node.view().read(), key, self.node.id());
+        let (here, storage) =
+            (is_replica(&self.node.view().read(), key, self.node.id()), self.replicas.storage());
         let open = self.replicas.all().contains_key(&key);
         match (here, open) {
-            (true, _) if self.damage.must_be_refetched(key) => self.refetch(key).await,
+            _ if self.work.is_overdue(key) => {}
+            (true, _) if self.damage.must_be_refetched(key) && !storage.is_offline(key) => {
+                self.on_disk(&[key], async move |it| it.refetch(key).await).await;
+            }
+            (true, true) if storage.awaits_truncation(key) => {
+                let assign_later = async move |it: &Rc<Self>| {
+                    it.replicas.storage().wait_for_truncation(key).await;
+                    assign(&it.replicas, key);
+                };
+                if self.on_disk(&[key], assign_later).await.is_some() {
+                    self.set_aside_if_overruled(key).await;
+                }
+            }
             (true, true) => {
-                self.replicas.storage().wait_for_truncation(key).await;
                 assign(&self.replicas, key);
                 self.set_aside_if_overruled(key).await;
             }
-            (true, false) if self.created.lacks(key) => self.create_all([key].into()).await,
-            (true, false) => self.open(key, LogOpening::Create).await,
+            (true, false) if !self.offline.admit(key) => {}
+            (true, false) => return new.push(key),
             (false, true) => {
                 assign(&self.replicas, key);
                 self.drop_replicas(vec![key]).await;
             }
-            (false, false) if self.replicas.storage().is_unopened(key) => {
-                self.drop_replicas(vec![key]).await;
+            (false, false) if storage.home(key).is_some() && !storage.is_offline(key) => {
+                self.drop_replicas(vec![key]).await
             }
             (false, false) => {}
         }
+        self.offline.review([key]);
+    }
+
+    fn settings_of(&self, key: TopicPartition) -> Option<(Rules, LogConf, Option<TierConf>)> {
+        let view = self.node.view().read();
+        view.topic_by_id(key.topic).map(|topic| self.settings(&view, topic))
     }
 
     fn settings(&self, view: &ClusterState, topic: &Topic) -> (Rules, LogConf, Option<TierConf>) {
@@ -256,17 +371,26 @@ impl MetadataApplier {
             is_only_copy: is_only_replica(&self.node, key),
             is_relied_on: is_relied_on(&self.node, key),
         };
-        let mut opened = self.replicas.storage().open(request(opening)).await;
+        let storage = self.replicas.storage().of_closed(key).await;
+        let mut opened = storage.open(request(opening)).await;
         if let Err(OpenError::Damaged(error)) = &opened
             && self.damage.replace_damaged_log(key, error).await
         {
-            opened = self.replicas.storage().open(request(LogOpening::Create)).await;
+            opened = storage.open(request(LogOpening::Create)).await;
         }
         match opened {
             Ok(OpenedLog { state, status }) => {
                 let replica = Replica::new(self.node.id(), rules, state);
                 let meter = self.replicas.busy_topics().meter(key.topic, &name);
                 let mut partition = Partition::new(key, replica, status, name, meter);
+                // The settings may have changed while a disk hung.
+                let (rules, tier) = match self.work.is_overdue(key).then(|| self.settings_of(key)).flatten() {
+                    Some((rules, conf, tier)) => {
+                        storage.configure(key, conf);
+                        (rules, tier)
+                    }
+                    None => (rules, tier),
+                };
                 partition.set_rules(rules, tier);
                 let head = self.node.view().read().tier().head(key);
                 partition.step_alone(ReplicaEvent::Tiered { offsets: head.map(|it| it.start..it.end()) });
@@ -280,11 +404,13 @@ impl MetadataApplier {
         }
     }
 
-    async fn drop_topic(&self, id: TopicId) {
+    async fn drop_topic(self: &Rc<Self>, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
         let mut keys: SortedSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
         keys.extend(self.replicas.storage().forget_topic(id));
+        keys.retain(|key| !self.work.is_overdue(*key));
         self.drop_replicas(keys.into_iter().collect()).await;
+        self.offline.review_offline();
         self.created.forget(id).await;
     }
 
@@ -302,24 +428,29 @@ impl MetadataApplier {
             let what = "a log is set aside without its newest records, which its files couldn't take in time";
             tracing::warn!(partition = %self.node.name_of(key), "{what}");
         }
-        self.close_replicas(&[key]).await;
+        self.close_replicas(&[key]).wait().await;
     }
 
     /// If the leader's log contradicts committed records of this replica, renames the log's directory and starts an
     /// empty log.
-    async fn set_aside_if_overruled(&self, key: TopicPartition) {
+    async fn set_aside_if_overruled(self: &Rc<Self>, key: TopicPartition) {
         let epoch = self
             .replicas
             .with(key, |it| it.replica().must_be_set_aside().then(|| it.replica().log().epoch()));
-        let Some(epoch) = epoch.flatten() else { return };
-        self.close_with_all_records(key).await;
-        if set_diverged_aside(&self.replicas, key, epoch).await {
-            self.open(key, LogOpening::Create).await;
-        }
+        let Some(epoch) = epoch.flatten().filter(|_| !self.replicas.storage().is_offline(key)) else {
+            return;
+        };
+        let replace = async move |it: &Rc<Self>| {
+            it.close_with_all_records(key).await;
+            if set_diverged_aside(&it.replicas, key, epoch).await {
+                it.open(key, LogOpening::Create).await;
+            }
+        };
+        self.on_disk(&[key], replace).await;
     }
 
-    /// Takes replicas out of service, and waits until no task writes to their files.
-    async fn close_replicas(&self, keys: &[TopicPartition]) {
+    /// Takes replicas out of service.
+    fn close_replicas(&self, keys: &[TopicPartition]) -> ClosingLogs {
         let mut out = self.node.outbox();
         out.send_local(ToShares::Resigned(keys.to_vec()));
         out.send_local(ToCoordinators::Resigned(keys.to_vec()));
@@ -332,15 +463,22 @@ impl MetadataApplier {
         }
         self.replicas.remove(keys, &mut out);
         self.node.route(out);
-        closing.wait().await;
+        closing
     }
 
     /// Takes replicas out of service, and deletes their files.
-    async fn drop_replicas(&self, keys: Vec<TopicPartition>) {
-        self.close_replicas(&keys).await;
-        for key in keys {
-            self.replicas.storage().delete(key).await;
-        }
+    async fn drop_replicas(self: &Rc<Self>, keys: Vec<TopicPartition>) {
+        let drop_group = async |group: Vec<TopicPartition>| {
+            let (closing, own) = (self.close_replicas(&group), group.clone());
+            let delete = async move |it: &Rc<Self>| {
+                closing.wait().await;
+                for key in own {
+                    it.replicas.storage().delete(key).await;
+                }
+            };
+            self.on_disk(&group, delete).await;
+        };
+        join_all(self.by_dir(&keys).into_values().map(drop_group)).await;
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::offsets::{self, Lookups, Query, delete_records};
 use super::produce::{self, Appends, ProducedBatch};
-use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo};
-use ringlog_replica::call::{PartitionOp, PartitionReply};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo, TopicPartition};
+use ringlog_replica::call::{LogLocation, PartitionOp, PartitionReply};
 use ringlog_replica::{AnsweredBy, AppendOrigin};
 use ringlog_shard_context::message::Calls;
 use ringlog_shard_context::outbox::Outbox;
@@ -23,7 +23,7 @@ pub(super) struct PartitionCalls {
 
 fn needs_of(op: &PartitionOp) -> Needs {
     match op {
-        PartitionOp::Describe | PartitionOp::Producers => Needs::Replica,
+        PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Locate { .. } => Needs::Replica,
         // A follower remembers the batches that it rejects (`Partition::overtaking_error`).
         PartitionOp::Produce(_) | PartitionOp::Misdirected(_) => Needs::Replica,
         // The replica checks its role itself, after the client's leader epoch.
@@ -73,6 +73,25 @@ impl PartitionCalls {
         self.early.take().into_iter().for_each(|calls| self.handle(calls, out));
     }
 
+    fn locate(&self, key: TopicPartition, move_to: Option<usize>) -> Result<PartitionReply, ErrorCode> {
+        let storage = self.replicas.storage();
+        if move_to.is_some_and(|dir| !storage.move_log(key, dir)) {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        let dir = storage.home(key).ok_or(ErrorCode::KafkaStorageError)?;
+        let current =
+            LogLocation { dir, size_bytes: self.replicas.reader(key).size_bytes(), offset_lag: None };
+        let future = storage.future_log(key).map(|it| LogLocation {
+            dir: it.dir,
+            size_bytes: it.size_bytes,
+            offset_lag: Some(it.offset_lag),
+        });
+        Ok(PartitionReply::Located {
+            error: ErrorCode::None,
+            logs: [current].into_iter().chain(future).collect(),
+        })
+    }
+
     fn handle_call(
         &self,
         partition: &mut Partition,
@@ -106,9 +125,10 @@ impl PartitionCalls {
             }
             PartitionOp::Describe => Ok(Some(PartitionReply::Described {
                 error: ErrorCode::None,
-                size_bytes: self.replicas.reader(partition.key()).size_bytes(),
+
                 log_start_offset: partition.replica().log().earliest(),
             })),
+            PartitionOp::Locate { move_to } => self.locate(partition.key(), move_to).map(Some),
             PartitionOp::ListOffset {
                 current_leader_epoch,
                 timestamp,
@@ -132,14 +152,13 @@ fn failure(op: &PartitionOp) -> fn(ErrorCode) -> PartitionReply {
         PartitionOp::Produce(_) | PartitionOp::Mark(_) => produce::rejected,
         PartitionOp::Misdirected(_) => |_| produce::rejected(ErrorCode::NotLeaderOrFollower),
         PartitionOp::Guard { .. } => |error| PartitionReply::Guarded { error, guard: None },
+        PartitionOp::Locate { .. } => |error| PartitionReply::Located { error, logs: Vec::new() },
         PartitionOp::Producers => |error| PartitionReply::Producers { error, producers: Vec::new() },
         PartitionOp::ListOffset { .. } => offsets::failed,
         PartitionOp::DeleteRecords { .. } => |error| PartitionReply::Deleted { error, low_watermark: -1 },
         PartitionOp::EpochEnd { .. } => {
             |error| PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 }
         }
-        PartitionOp::Describe => {
-            |error| PartitionReply::Described { error, size_bytes: 0, log_start_offset: -1 }
-        }
+        PartitionOp::Describe => |error| PartitionReply::Described { error, log_start_offset: -1 },
     }
 }

@@ -21,6 +21,9 @@ use std::time::Duration;
 /// How long a follower waits until copied records are durable, before it fetches more.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same with several directories. A response has partitions of all disks, and one disk must not hold up the others.
+const SHARED_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// What a response has changed.
 #[derive(Default)]
 pub(super) struct Copied {
@@ -106,8 +109,10 @@ pub(super) async fn report_when_flushed(
             })
         })
     };
+    let (node, are_several) = (replicas.node(), replicas.node().info().log_dirs.are_several());
+    let timeout = if are_several { SHARED_FLUSH_TIMEOUT } else { FLUSH_TIMEOUT };
     if !reports_flushes(&replicas)
-        || !replicas.node().within(FLUSH_TIMEOUT, replicas.storage().wait_for_commits(&flushed)).await
+        || !node.within(timeout, replicas.storage().wait_for_commits(&flushed)).await
     {
         // Wait for room in the append buffer, or a follower with a slow disk would fill its memory with records.
         let room = replicas.storage().append_room();
@@ -115,7 +120,13 @@ pub(super) async fn report_when_flushed(
     }
     let moved: Vec<_> = ends.iter().map(|(key, _)| *key).collect();
     let result = CopyResult { positions: fetch_positions(&replicas, &moved), moved, failed };
-    replicas.node().with_outbox(|out| out.send_local(ToReplication::Copied { session, result }));
+    let is_late = are_several && reports_flushes(&replicas) && !flushed();
+    node.with_outbox(|out| out.send_local(ToReplication::Copied { session, result }));
+    if is_late && node.within(FLUSH_TIMEOUT, replicas.storage().wait_for_commits(&flushed)).await {
+        node.with_outbox(|out| {
+            out.send_local(ToReplication::Moved(ends.iter().map(|(key, _)| *key).collect()))
+        });
+    }
 }
 
 /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
@@ -199,7 +210,7 @@ fn take_records(
     let (log, bytes) = (partition.replica().log(), appended.unwrap_or(0));
     let has_new_start = log.log_start() != earlier_start;
     if has_new_start && restart_at.is_none() {
-        replicas.storage().set_log_start(key, log.log_start());
+        replicas.storage().of(key).set_log_start(key, log.log_start());
     }
     if has_new_start || !records.is_empty() {
         copied.ends.push((key, if bytes > 0 { log.log_end() } else { Offset::MIN }));

@@ -4,12 +4,14 @@
 //! Each shard has a folder of empty files, which can't be torn. A file with the name of a partition is a mark: this
 //! shard's logs of that topic, up to that index, may have records. The file `complete` says that no mark is lacking.
 //! Without it, as on a new disk, every log may have had records. The folders for earlier numbers of shards stay and
-//! count too, so the answer doesn't depend on the number of shards of the next start.
+//! count too, so the answer doesn't depend on the number of shards of the next start. Every log directory has
+//! all marks, so they also tell whether a log may be on a disk that is missing.
 
 use ringlog_base::ids::owner_shard;
 use ringlog_base::{PartitionIndex, ShardId, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_shard_context::node::NodeContext;
+use ringlog_storage::{DataDir, EveryDir};
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -60,54 +62,128 @@ impl FoundMarks {
     }
 }
 
-/// The marks of this shard. Only the task that applies the metadata uses them, so calls never overlap.
+/// The marks of this shard in all directories.
 pub(super) struct CreatedLogs {
-    node: Rc<NodeContext>,
-    data_dir: PathBuf,
-    /// `None` before `begin`, and after a mark couldn't be written.
-    marks: RefCell<Option<Marks>>,
+    dirs: Vec<Rc<DirMarks>>,
+    writer: EveryDir,
 }
 
 impl CreatedLogs {
-    pub(super) fn new(node: Rc<NodeContext>, data_dir: PathBuf) -> Self {
-        CreatedLogs { node, data_dir, marks: RefCell::default() }
+    pub(super) fn new(node: &Rc<NodeContext>, dirs: &Rc<[DataDir]>) -> Self {
+        let marks = |dir: &DataDir| {
+            Rc::new(DirMarks {
+                node: node.clone(),
+                home: dir.clone(),
+                marks: RefCell::default(),
+                due: RefCell::default(),
+            })
+        };
+        CreatedLogs { dirs: dirs.iter().map(marks).collect(), writer: EveryDir::new(node.world(), dirs) }
     }
 
+    /// Reads the marks that earlier processes have left. If a folder can't be listed, every log may have had records.
+    pub(super) async fn read(&self) -> FoundMarks {
+        let mut found = Vec::new();
+        for dir in self.writer.ready() {
+            let Ok(FoundMarks(folders)) = self.dirs[dir.index].read().await else {
+                return FoundMarks::default();
+            };
+            found.extend(folders);
+        }
+        FoundMarks(found)
+    }
+
+    /// Marks the logs with which the shard starts, and no others. Call this before the broker serves.
+    pub(super) async fn begin(&self, keys: &[TopicPartition]) {
+        self.write(Change::Begin(keys.into())).await;
+    }
+
+    /// Marks new logs durably. Call this after their directories were created, or a crash would look like a loss, and
+    /// before they are opened, or a loss could look like a crash.
+    pub(super) async fn mark(&self, keys: &[TopicPartition]) {
+        for dir in self.dirs.iter().filter(|dir| dir.home.state().failure().is_none()) {
+            // A directory that is busy may not have begun yet.
+            let is_busy = !self.writer.ready().any(|it| it.index == dir.home.index);
+            dir.due.borrow_mut().extend(keys.iter().filter(|key| is_busy || dir.lacks(**key)));
+        }
+        if keys.iter().any(|key| self.writer.ready().any(|dir| self.dirs[dir.index].lacks(*key))) {
+            self.write(Change::Mark).await;
+        }
+    }
+
+    /// Removes the mark of a deleted topic.
+    pub(super) async fn forget(&self, topic: TopicId) {
+        self.write(Change::Forget(topic)).await;
+    }
+
+    async fn write(&self, change: Change) {
+        let begin = |dir: &DataDir| {
+            let (marks, change) = (self.dirs[dir.index].clone(), change.clone());
+            Some(Box::pin(async move {
+                match change {
+                    Change::Begin(keys) => marks.begin(keys.iter().copied()).await,
+                    Change::Mark => {}
+                    Change::Forget(topic) => marks.forget(topic).await,
+                }
+                while !marks.due.borrow().is_empty() {
+                    marks.mark(marks.due.take()).await;
+                }
+                Ok(())
+            }) as _)
+        };
+        // Each directory handles its own errors.
+        _ = self.writer.write(&begin).await;
+    }
+}
+
+#[derive(Clone)]
+enum Change {
+    Begin(Rc<[TopicPartition]>),
+    Mark,
+    Forget(TopicId),
+}
+
+/// The marks of this shard in one directory. Calls never overlap.
+struct DirMarks {
+    node: Rc<NodeContext>,
+    home: DataDir,
+    /// `None` before `begin`, and after a mark couldn't be written.
+    marks: RefCell<Option<Marks>>,
+    /// The logs to mark next. A disk that was late writes them as soon as it works again.
+    due: RefCell<Vec<TopicPartition>>,
+}
+
+impl DirMarks {
     /// The number of shards is in the name, because it decides which partitions a shard has.
     fn dir(&self) -> PathBuf {
-        self.data_dir.join(FOLDER).join(format!("{}-of-{}", self.node.shard_id().0, self.node.shards()))
+        self.home.path.join(FOLDER).join(format!("{}-of-{}", self.node.shard_id().0, self.node.shards()))
     }
 
     /// The folders that may have marks of this shard's logs, each with its shard and the number of shards.
     async fn folders(&self) -> Result<Vec<(PathBuf, (ShardId, u16))>, IoError> {
-        let (parent, own) = (self.data_dir.join(FOLDER), (self.node.shard_id(), self.node.shards()));
+        let (parent, own) = (self.home.path.join(FOLDER), (self.node.shard_id(), self.node.shards()));
         let parse = |name: String| {
             let (shard, shards) = name.split_once("-of-")?;
             let owner = (ShardId(shard.parse().ok()?), shards.parse().ok().filter(|shards| *shards > 0)?);
             (owner == own || owner.1 != own.1).then(|| (parent.join(&name), owner))
         };
-        match self.node.world().files().list(&parent).await {
+        match self.home.files.list(&parent).await {
             Err(IoError::NotFound(_)) => Ok(Vec::new()),
             names => Ok(names?.into_iter().filter_map(parse).collect()),
         }
     }
 
-    /// Reads the marks that earlier processes have left.
-    ///
-    /// # Errors
-    /// A folder can't be listed.
-    pub(super) async fn read(&self) -> Result<FoundMarks, IoError> {
+    async fn read(&self) -> Result<FoundMarks, IoError> {
         let mut found = Vec::new();
         for (dir, owner) in self.folders().await? {
-            let names = self.node.world().files().list(&dir).await?;
+            let names = self.home.files.list(&dir).await?;
             let marks = Marks::of(names.iter().filter_map(|name| name.parse().ok()));
             found.push(Folder { owner, marks, is_complete: names.iter().any(|name| name == COMPLETE) });
         }
         Ok(FoundMarks(found))
     }
 
-    /// Marks the logs with which the shard starts, and no others. Call this before the broker serves.
-    pub(super) async fn begin(&self, keys: impl IntoIterator<Item = TopicPartition>) {
+    async fn begin(&self, keys: impl IntoIterator<Item = TopicPartition>) {
         let marks = Marks::of(keys);
         match self.write_all(&marks.names()).await {
             Ok(()) => *self.marks.borrow_mut() = Some(marks),
@@ -116,8 +192,8 @@ impl CreatedLogs {
     }
 
     async fn write_all(&self, wanted: &[String]) -> Result<(), IoError> {
-        let (files, dir) = (self.node.world().files(), self.dir());
-        let parent = self.data_dir.join(FOLDER);
+        let (files, dir) = (&self.home.files, self.dir());
+        let parent = self.home.path.join(FOLDER);
         files.create_dir(&dir).await?;
         let mut others: SortedSet<String> = files.list(&dir).await?.into_iter().collect();
         for name in wanted {
@@ -130,7 +206,7 @@ impl CreatedLogs {
         // missing log is merely reported as lost.
         if !others.remove(COMPLETE) {
             files.create(&dir.join(COMPLETE)).await?;
-            for dir in [&dir, &parent, &self.data_dir] {
+            for dir in [&dir, &parent, &self.home.path] {
                 files.sync_dir(dir).await?;
             }
         }
@@ -139,18 +215,16 @@ impl CreatedLogs {
     }
 
     /// Whether a log needs `mark` before it is opened.
-    pub(super) fn lacks(&self, key: TopicPartition) -> bool {
+    fn lacks(&self, key: TopicPartition) -> bool {
         self.marks.borrow().as_ref().is_some_and(|marks| !marks.covers(key))
     }
 
-    /// Marks new logs durably. Call this after their directories were created, or a crash would look like a loss, and
-    /// before they are opened, or a loss could look like a crash.
-    pub(super) async fn mark(&self, keys: impl IntoIterator<Item = TopicPartition>) {
+    async fn mark(&self, keys: impl IntoIterator<Item = TopicPartition>) {
         let new = Marks::of(keys.into_iter().filter(|key| self.lacks(*key)));
         if new.0.is_empty() {
             return;
         }
-        let (files, dir) = (self.node.world().files(), self.dir());
+        let (files, dir) = (&self.home.files, self.dir());
         let write = async {
             for name in new.names() {
                 files.create(&dir.join(name)).await?;
@@ -169,8 +243,7 @@ impl CreatedLogs {
         self.remove(lower.names()).await;
     }
 
-    /// Removes the mark of a deleted topic.
-    pub(super) async fn forget(&self, topic: TopicId) {
+    async fn forget(&self, topic: TopicId) {
         let highest = self.marks.borrow_mut().as_mut().and_then(|marks| marks.0.remove(&topic));
         self.remove(highest.map(|partition| TopicPartition { topic, partition }.to_string())).await;
     }
@@ -178,14 +251,14 @@ impl CreatedLogs {
     /// Removes marks that aren't needed. One that stays does no harm, and the next start removes it.
     async fn remove(&self, names: impl IntoIterator<Item = String>) {
         for name in names {
-            let _ = self.node.world().files().remove(&self.dir().join(name)).await;
+            let _ = self.home.files.remove(&self.dir().join(name)).await;
         }
     }
 
     /// Declares the marks incomplete until the next start. That needs no space, so a full disk doesn't delay the logs.
     async fn give_up(&self, cause: &IoError) {
         self.marks.take();
-        let files = self.node.world().files();
+        let files = &self.home.files;
         let outcome = async {
             for (dir, _) in self.folders().await? {
                 match files.remove(&dir.join(COMPLETE)).await {

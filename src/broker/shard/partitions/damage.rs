@@ -81,7 +81,10 @@ impl Damage {
         let ranges = logs.iter().flat_map(|log| &log.lost);
         let lost = ranges.map(|offsets| (offsets.end - offsets.start).max(1)).sum::<i64>();
         let damaged = logs.iter().filter(|log| log.is_damaged).count();
-        self.node.metrics().logs_missing_files.set(self.replicas.storage().missing_files().logs.len());
+        self.node
+            .metrics()
+            .logs_missing_files
+            .set(self.replicas.storage().missing_files().iter().map(|it| it.logs.len()).sum());
         self.node.metrics().set_damage_state(damaged, usize::try_from(lost).unwrap_or(usize::MAX));
     }
 
@@ -98,7 +101,7 @@ impl Damage {
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
                 let is_needed =
-                    self.replicas.leads(key).is_some() || self.replicas.storage().is_unopened(key);
+                    self.replicas.leads(key).is_some() || self.replicas.storage().of(key).is_unopened(key);
                 // Clients are better served by an undamaged replica.
                 if is_needed && is_relied_on(&self.node, key) && !is_last_replica(&self.node, key) {
                     self.report_damage(key);
@@ -153,8 +156,8 @@ impl Damage {
             }
             return;
         }
-        if self.replicas.storage().is_unopened(key) {
-            self.replicas.storage().cancel_repair(key);
+        if self.replicas.storage().of(key).is_unopened(key) {
+            self.replicas.storage().of(key).cancel_repair(key);
             self.beyond_repair.borrow_mut().insert(key);
         }
         self.request_reopen(key);

@@ -5,12 +5,11 @@ use ringlog_base::{SortedSet, TopicPartition};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
-use std::collections::VecDeque;
 
 /// Reports the replicas whose directories are missing at start.
 pub(super) fn report_missing_logs(
     node: &NodeContext,
-    keys: &VecDeque<TopicPartition>,
+    keys: &[TopicPartition],
     found: &SortedSet<TopicPartition>,
     marks: &FoundMarks,
 ) {

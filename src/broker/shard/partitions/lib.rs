@@ -16,6 +16,8 @@
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
 //! | `reversal` | cuts the logs of topics that have become copies of another cluster |
 //! | `damage`, `repair`, `set_aside` | damaged logs, and logs without a replica |
+//! | `offline` | replicas whose log directory has failed or is gone |
+//! | `disk_work` | keeps a disk that hangs from holding up the metadata |
 //! | `incomplete` | logs that are missing |
 //! | `created` | remembers which logs were created, so that a crash isn't taken for a loss |
 //! | `coordinator_log`, `share_log`, `mirror_log` | access for coordinators, share partitions and mirrors |
@@ -28,10 +30,12 @@ mod copy;
 mod created;
 mod damage;
 mod disk_reads;
+mod disk_work;
 mod handover;
 mod incomplete;
 mod mirror_log;
 mod node_metrics;
+mod offline;
 mod offsets;
 mod produce;
 mod producer_memory;
@@ -66,9 +70,9 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_replicas::remote::RemoteLog;
 use ringlog_shard_replicas::{Replicas, roles};
-use ringlog_storage::LogStorage;
+use ringlog_storage::{DataDir, ShardStorage};
 use shortage::Shortage;
-use std::path::Path;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +99,7 @@ impl Partitions {
     pub fn new(
         replicas: Rc<Replicas>,
         remote: Rc<dyn RemoteLog>,
-        data_dir: &Path,
+        dirs: &Rc<[DataDir]>,
         node_metrics: Arc<NodeMetrics>,
     ) -> Rc<Self> {
         let (node, reader) = (replicas.node().clone(), Reader::new(&replicas, remote.clone()));
@@ -103,13 +107,8 @@ impl Partitions {
         let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
         let calls = PartitionCalls::new(&replicas, appends.clone(), remote);
         let copied_producers = CopiedProducers::new(&replicas);
-        let applier = MetadataApplier::new(
-            &replicas,
-            damage.clone(),
-            shortage.clone(),
-            copied_producers.clone(),
-            data_dir,
-        );
+        let applier =
+            MetadataApplier::new(&replicas, damage.clone(), shortage.clone(), copied_producers.clone(), dirs);
         Rc::new(Partitions {
             node,
             replicas,
@@ -127,15 +126,15 @@ impl Partitions {
 
     /// Starts the background tasks.
     pub fn start(self: &Rc<Self>) {
-        let owner = Rc::downgrade(self);
+        let owner = Rc::downgrade(self) as _;
         let (node, reader) = (self.node.clone(), Rc::downgrade(&self.reader));
-        self.storage().start(owner, Rc::new(repair::OtherCopies { node, reader }));
+        self.storage().start(&owner, &(Rc::new(repair::OtherCopies { node, reader }) as _));
         self.node.world().spawn(self.clone().tick_task());
         self.node.world().spawn(self.shortage.clone().leave_task());
     }
 
-    /// The storage engine that holds the logs.
-    pub fn storage(&self) -> &LogStorage {
+    /// The storage engines that hold the logs.
+    pub fn storage(&self) -> &ShardStorage {
         self.replicas.storage()
     }
 
@@ -148,9 +147,11 @@ impl Partitions {
         self.damage.logs()
     }
 
-    /// The missing files, and the progress of erasing.
+    /// The missing files, the offline replicas, and the progress of erasing.
     pub fn storage_conditions(&self) -> Vec<Condition> {
-        storage_requests::conditions(&self.replicas)
+        let mut found = storage_requests::conditions(&self.replicas);
+        found.extend(self.applier.offline().condition());
+        found
     }
 
     pub fn coordinator_log(&self) -> Rc<dyn CoordinatorLog> {
@@ -187,6 +188,9 @@ impl Partitions {
             ToPartitions::ApplyMetadata { from, scope } => {
                 world.spawn(self.applier.clone().apply(from, scope))
             }
+            ToPartitions::AwaitOfflineReport { from } => {
+                world.spawn(self.applier.offline().clone().answer_when_reported(from))
+            }
             ToPartitions::MetadataApplied => self.calls.handle_early_calls(out),
             ToPartitions::WithdrawalChanged => world.spawn(roles::review_leaders(replicas.clone())),
             ToPartitions::HandOver { from, moves } => {
@@ -212,6 +216,7 @@ impl Partitions {
         let mut counted = None;
         loop {
             self.node.world().next_period(TICK).await;
+            self.storage().tick();
             self.replicas.tick().await;
             let freed = [self.copied_producers.fit_if_short(), self.appends.expire_producers_if_short()];
             if freed.contains(&true) {

@@ -158,6 +158,6 @@ impl MirrorLog for MirrorLogs {
             let partition = table.get_mut(key).expect("the caller has found the log");
             move_log_start(&self.replicas, partition, target, pending);
         });
-        self.replicas.storage().free_deleted_segments(key);
+        self.replicas.storage().of(key).free_deleted_segments(key);
     }
 }

@@ -12,7 +12,7 @@ pub(super) fn update(node: &NodeContext, metrics: &NodeMetrics, counted: &mut Op
     }
     let controller = node.view().controller();
     metrics.controller_id.set_signed(controller.map_or(-1, |controller| controller.0.into()));
-    let (total, free) = node.info().space.get();
+    let (total, free) = node.info().log_dirs.fullest_space();
     metrics.disk_size_bytes.set_signed(total.max(0));
     metrics.disk_free_bytes.set_signed(free.max(0));
     // Only the active controller reports cluster-wide counts, or a sum over all nodes would count them several

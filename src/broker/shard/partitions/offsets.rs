@@ -190,7 +190,7 @@ impl Lookups {
                 found(timestamp, offset, leader_epoch)
             }
             Err(error) => {
-                self.replicas.storage().note_damage(key, &error);
+                self.replicas.storage().of(key).note_damage(key, &error);
                 if let Some(suppressed) = self.replicas.node().may_log("look-up") {
                     let name = self.replicas.node().name_of(key);
                     tracing::error!(partition = %name, %error, suppressed, "a timestamp look-up failed");
@@ -254,7 +254,7 @@ pub(super) fn delete_records(
         }
         let (error, low_watermark) = wait_until_deleted(&replicas, key, target, deadline).await;
         replicas.change_in_task(|_, pending| pending.reply(to, deleted(error, low_watermark)));
-        replicas.storage().free_deleted_segments(key);
+        replicas.storage().of(key).free_deleted_segments(key);
     });
     Ok(None)
 }

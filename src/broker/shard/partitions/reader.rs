@@ -228,7 +228,7 @@ impl Reader {
             Err(error) => {
                 let node = self.replicas.node();
                 if error.is_damage() {
-                    self.replicas.storage().note_damage(key, &error);
+                    self.replicas.storage().of(key).note_damage(key, &error);
                 } else if let Some(suppressed) = node.may_log("read") {
                     tracing::error!(partition = %node.name_of(key), %error, suppressed, "a read failed");
                 }

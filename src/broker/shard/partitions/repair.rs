@@ -58,7 +58,7 @@ async fn read_range(
             Err(ReadError::Disk(error)) if error.is_damage() => {}
             Err(_) => return RangeReply::Unavailable,
         },
-        None if replicas.storage().is_unopened(key) => {}
+        None if replicas.storage().of(key).is_unopened(key) => {}
         None => {
             let view = replicas.node().view().read();
             let is_gone = view.partition(key).is_some() && !is_replica(&view, key, replicas.node().id());
@@ -84,7 +84,7 @@ async fn salvage(
     set_aside_for: Option<&str>,
     offset: Offset,
 ) -> RangeReply {
-    match replicas.storage().salvage(key, set_aside_for, offset).await {
+    match replicas.storage().of(key).salvage(key, set_aside_for, offset).await {
         Ok(Salvaged::Batches(batches)) => RangeReply::Batches(batches),
         Ok(Salvaged::Damaged(upto)) => RangeReply::Damaged(upto),
         // This log is damaged, so its end says nothing about what is committed.

@@ -10,7 +10,7 @@ pub(super) const DAMAGED_EXTENSION: &str = "damaged";
 
 /// Renames the directory of a damaged log. Returns whether that was possible.
 pub(super) async fn set_damaged_aside(replicas: &Replicas, key: TopicPartition) -> bool {
-    match replicas.storage().set_aside(key, DAMAGED_EXTENSION).await {
+    match replicas.storage().of_closed(key).await.set_aside(key, DAMAGED_EXTENSION).await {
         Ok(kept) => {
             let name = replicas.node().name_of(key);
             tracing::warn!(partition = %name, kept = %kept.display(), "set a damaged log aside to fetch it again");
@@ -29,7 +29,7 @@ pub(super) async fn set_damaged_aside(replicas: &Replicas, key: TopicPartition) 
 pub(super) async fn set_diverged_aside(replicas: &Replicas, key: TopicPartition, epoch: LeaderEpoch) -> bool {
     let partition = replicas.node().name_of(key);
     // The epoch makes the name unique, so that an earlier renamed log isn't overwritten.
-    match replicas.storage().set_aside(key, &format!("diverged-{}", epoch.0)).await {
+    match replicas.storage().of_closed(key).await.set_aside(key, &format!("diverged-{}", epoch.0)).await {
         Ok(kept) => {
             let what = "set a log with committed records aside to copy the leader's";
             tracing::error!(%partition, kept = %kept.display(), "{what}");
@@ -55,9 +55,16 @@ pub(super) async fn set_strays_aside(replicas: &Replicas, found: SortedSet<Topic
         let mine = found.into_iter().filter(|key| owner_shard(*key, shards) == this);
         mine.filter(|key| !is_replica(&view, *key, me)).collect()
     };
-    for key in strays {
-        match replicas.storage().set_aside_numbered(key, "stray").await {
+    for key in replicas.storage().with_remnants() {
+        let is_stray = !is_replica(&replicas.node().view().read(), key, me);
+        if is_stray {
+            replicas.storage().clear_remnants(key).await;
+        }
+    }
+    for key in strays.into_iter().filter(|key| !replicas.storage().is_offline(*key)) {
+        match replicas.storage().of_closed(key).await.set_aside_numbered(key, "stray").await {
             Ok(kept) => {
+                replicas.storage().forget(key);
                 let kept = kept.display();
                 let what = "a log that belongs to no replica was set aside and may be deleted";
                 let name = replicas.node().name_of(key);

@@ -11,24 +11,19 @@ use ringlog_shard_context::message::{ToCoordinators, ToMetadata, ToPartitions, T
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{
-    Demand, FlushTimes, LogContents, LogOwner, LogStorage, Replayed, Reserve, SharedDisk, StorageConf,
-    StorageError, StorageEvent, StorageSetup,
+    DataDir, Demand, FlushTimes, LogContents, LogOwner, LogState, Replayed, ShardStorage, StorageConf,
+    StorageError, StorageEvent,
 };
 use std::any::Any;
 use std::cell::Ref;
-use std::path::Path;
+
 use std::rc::Rc;
 
-/// Creates the engine of a shard.
-pub fn new_storage(
-    node: &NodeContext,
-    data_dir: &Path,
-    reserve: Rc<Reserve>,
-    disk: SharedDisk,
-) -> LogStorage {
+/// Creates the engines of a shard.
+pub fn new_storage(node: &NodeContext, dirs: &[DataDir]) -> ShardStorage {
     let broker = node.conf();
     let conf = StorageConf {
-        dir: data_dir.join("log"),
+        dir: "log".into(),
         shard: node.shard_id(),
         shards: node.shards(),
         was_clean: node.clean_epoch().is_some(),
@@ -45,8 +40,7 @@ pub fn new_storage(
         scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
         work_memory: node.pool(PoolKind::Work).clone(),
     };
-    let (world, metrics) = (node.world().clone(), node.metrics().clone());
-    LogStorage::new(StorageSetup { world, conf, metrics, reserve, disk })
+    ShardStorage::new(node.world(), &conf, node.metrics(), dirs)
 }
 
 impl LogOwner for Partitions {
@@ -75,8 +69,12 @@ impl LogOwner for Partitions {
                 if error.is_damage() {
                     self.damage.replace_log(log);
                 }
+                self.applier.offline().review([log]);
             }
-            StorageEvent::DirFailed => fail_all(&self.replicas),
+            StorageEvent::DirFailed => {
+                fail_offline(&self.replicas);
+                self.applier.offline().review_all();
+            }
             StorageEvent::RepairFailed { log, error, earlier } => {
                 self.damage.handle_failed_repair(log, error, earlier)
             }
@@ -85,8 +83,15 @@ impl LogOwner for Partitions {
                 let shard = self.node.shard_id();
                 self.node.with_outbox(|out| out.send(FIRST_SHARD, ToMetadata::DiskWaits { shard, wait }));
             }
-            StorageEvent::Space { total_bytes, usable_bytes } => {
-                self.node.info().space.set((total_bytes, usable_bytes))
+            StorageEvent::Moved { log, status } => {
+                let was = self.replicas.with(log, |it| it.state());
+                self.replicas
+                    .get_mut(log)
+                    .into_iter()
+                    .for_each(|mut partition| partition.set_log(status.clone()));
+                if was == Some(LogState::Stalled) {
+                    self.shortage.resume(&[log]);
+                }
             }
         }
     }
@@ -120,15 +125,14 @@ impl Partitions {
     pub async fn replay_journals(&self) -> Result<(), StorageError> {
         let (replayed, mut out) = (self.storage().replay_journals().await?, self.node.outbox());
         for (shard, replayed) in self.node.every_shard().zip(replayed) {
-            out.send(shard, ToPartitions::JournalsReplayed(Box::<Replayed>::new(replayed)));
+            out.send(shard, ToPartitions::JournalsReplayed(Box::<Vec<Option<Replayed>>>::new(replayed)));
         }
         self.node.route(out);
         Ok(())
     }
 
     pub(super) fn note_replayed(&self, replayed: Box<dyn Any>) {
-        self.storage()
-            .note_replayed(*replayed.downcast::<Replayed>().expect("`replay_journals` has sent it"));
+        self.storage().note_replayed(*replayed.downcast().expect("`replay_journals` has sent it"));
     }
 }
 
@@ -152,12 +156,17 @@ fn step_durable(replicas: &Replicas, ends: &[(TopicPartition, Offset)], times: F
     });
 }
 
-/// Takes all replicas out of service, because the log directory has failed.
-fn fail_all(replicas: &Replicas) {
-    let (keys, mut out) = (replicas.keys(), replicas.node().outbox());
-    replicas.change(&mut out, |table, pending| table.values_mut().for_each(|it| it.fail(pending)));
+/// Takes the replicas of a log directory that has failed out of service.
+fn fail_offline(replicas: &Replicas) {
+    let (mut keys, mut out) = (replicas.keys(), replicas.node().outbox());
+    keys.retain(|key| replicas.storage().is_offline(*key));
+    replicas.change(&mut out, |table, pending| {
+        keys.iter().for_each(|key| table.get_mut(*key).into_iter().for_each(|it| it.fail(pending)));
+    });
     out.send_local(ToShares::Resigned(keys.clone()));
     out.send_local(ToCoordinators::Resigned(keys));
-    out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
+    if replicas.storage().has_failed() {
+        out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
+    }
     replicas.node().route(out);
 }

@@ -3,9 +3,10 @@
 //! The requests are dynamic settings of one broker. So they are authorized like other changes of the cluster, outlast a
 //! restart, and reach a shard after all earlier deletions of topics.
 
-use ringlog_base::shared_names::{ERASE_KEY, GIVE_UP_KEY};
+use ringlog_base::shared_names::{DIR_MOVE_RATE_KEY, ERASE_KEY, GIVE_UP_KEY};
 use ringlog_metrics::condition::Condition;
 use ringlog_shard_context::LISTED_MAX;
+use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{EraseProgress, MissingFiles};
 
@@ -14,6 +15,8 @@ pub(super) fn apply(replicas: &Replicas) {
     let (view, storage) = (replicas.node().view().read(), replicas.storage());
     let settings = view.node_configs(replicas.node().id());
     storage.erase(settings.get(ERASE_KEY).and_then(|text| text.parse().ok()));
+    let rate = settings.get(DIR_MOVE_RATE_KEY).or_else(|| view.broker_configs().get(DIR_MOVE_RATE_KEY));
+    storage.set_move_rate(rate.and_then(|text| text.parse().ok()));
     let tokens = settings.get(GIVE_UP_KEY).into_iter().flat_map(|text| text.split(','));
     tokens.filter_map(|text| text.parse().ok()).for_each(|token| storage.give_up(token));
 }
@@ -27,7 +30,11 @@ pub(super) fn conditions(replicas: &Replicas) -> Vec<Condition> {
         storage.erase_progress().unwrap_or_default();
     kept.truncate(LISTED_MAX);
     let mut found = vec![Condition::Erasure { shards: node.shards(), request, is_done, bytes_left, kept }];
-    let MissingFiles { token, files, logs } = storage.missing_files();
+    found.extend(storage.missing_files().into_iter().filter_map(|it| missing_files(node, it)));
+    found
+}
+
+fn missing_files(node: &NodeContext, MissingFiles { token, files, logs }: MissingFiles) -> Option<Condition> {
     let losses = logs.iter().flat_map(|(key, ranges)| {
         let name = node.name_of(*key);
         let unknown = ranges.is_empty().then(|| format!("an unknown number of records of {name}"));
@@ -36,13 +43,12 @@ pub(super) fn conditions(replicas: &Replicas) -> Vec<Condition> {
             .map(move |it| format!("offsets {} to {} of {name}", it.start, it.end - 1))
             .chain(unknown)
     });
-    found.extend((!logs.is_empty()).then(|| Condition::FilesMissing {
+    (!logs.is_empty()).then(|| Condition::FilesMissing {
         token,
         files: files.into_iter().take(LISTED_MAX).collect(),
         losses: losses.take(LISTED_MAX).collect(),
         logs: logs.len() as u64,
         offline: logs.values().filter(|ranges| ranges.is_empty()).count() as u64,
         offsets: logs.values().flatten().map(|it| it.end.abs_diff(it.start)).sum(),
-    }));
-    found
+    })
 }

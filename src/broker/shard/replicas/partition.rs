@@ -141,6 +141,11 @@ impl Partition {
         self.log.state()
     }
 
+    /// Follows the log to another directory.
+    pub fn set_log(&mut self, log: LogStatus) {
+        self.log = log;
+    }
+
     /// Changes the settings, beginning with the next batch.
     pub fn set_rules(&mut self, rules: Rules, tier: Option<TierConf>) {
         self.replica.change().set_rules(rules);

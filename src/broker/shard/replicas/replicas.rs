@@ -16,7 +16,7 @@ use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::message::ToReplication;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::{Appender, LogReader, LogState, LogStorage};
+use ringlog_storage::{Appender, LogReader, LogState, ShardStorage};
 use ringlog_wire::Str;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -26,7 +26,7 @@ const REPLICAS_PER_STEP: usize = 128;
 
 pub struct Replicas {
     node: Rc<NodeContext>,
-    storage: LogStorage,
+    storage: ShardStorage,
     busy_topics: Rc<BusyTopics>,
     table: RefCell<Table>,
     ticker: RefCell<Ticker>,
@@ -102,7 +102,7 @@ fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode
 }
 
 impl Replicas {
-    pub fn new(node: Rc<NodeContext>, storage: LogStorage) -> Rc<Self> {
+    pub fn new(node: Rc<NodeContext>, storage: ShardStorage) -> Rc<Self> {
         let (table, ticker, step_effects, changed, uncut) = Default::default();
         Rc::new(Replicas {
             node,
@@ -124,18 +124,18 @@ impl Replicas {
         &self.busy_topics
     }
 
-    pub fn storage(&self) -> &LogStorage {
+    pub fn storage(&self) -> &ShardStorage {
         &self.storage
     }
 
     /// Returns a reader for the log of an open replica.
     pub fn reader(&self, key: TopicPartition) -> LogReader<'_> {
-        self.storage.reader(key).expect("every replica has an open log")
+        self.storage.of(key).reader(key).expect("every replica has an open log")
     }
 
     /// Returns an appender for the log of an open replica.
     pub fn appender(&self, key: TopicPartition) -> Appender<'_> {
-        self.storage.appender(key).expect("every replica has an open log")
+        self.storage.of(key).appender(key).expect("every replica has an open log")
     }
 
     pub fn all(&self) -> Ref<'_, PartitionMap<Partition>> {
@@ -280,7 +280,7 @@ pub fn move_log_start(
     let replica = partition.replica();
     let may_move = target <= replica.log().durable().min(replica.log().high_watermark());
     if may_move && target > replica.log().log_start() {
-        replicas.storage().set_log_start(partition.key(), target);
+        replicas.storage().of(partition.key()).set_log_start(partition.key(), target);
         partition.step(ReplicaEvent::LogStart { offset: target }, pending);
     }
     may_move

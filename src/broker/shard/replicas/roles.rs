@@ -31,7 +31,12 @@ fn assignment(node: &NodeContext, topic: &Topic, entry: &PartitionEntry) -> Assi
         elr: entry.elr.clone(),
         unclean_epoch: entry.unclean_epoch,
         registered: true,
-        barred: entry.replicas.iter().copied().filter(|id| state.is_barred(topic, entry, *id)).collect(),
+        barred: entry
+            .replicas
+            .iter()
+            .copied()
+            .filter(|id| state.is_barred(topic, entry, *id) || entry.offline.contains(id))
+            .collect(),
         is_withdrawn: node.view().withdrawal().successor(entry).is_some(),
         was_stopped_cleanly: node.clean_epoch().is_some(),
         writer: match state.read_only(topic.id) {

@@ -83,7 +83,7 @@ pub fn follow_head(replicas: &Replicas, partition: &mut Partition, pending: &mut
     let Some(head) = head.filter(|_| !replicas.reader(key).is_truncating()) else { return };
     move_log_start(replicas, partition, head.start.min(partition.high_watermark()), pending);
     if replicas.reader(key).has_deletable(replicas.node().world().wall_ms(), partition.deletable_end()) {
-        replicas.storage().request_retention();
+        replicas.storage().of(partition.key()).request_retention();
     }
 }
 

@@ -393,7 +393,7 @@ impl Upload {
             slice.yield_if_over(node.world()).await;
             self.with_leader(is_unchanged)?.then_some(()).ok_or(Stop::Outdated)?;
             let read = read
-                .inspect_err(|error| replicas.storage().note_damage(key, error))
+                .inspect_err(|error| replicas.storage().of(key).note_damage(key, error))
                 .map_err(|error| Stop::Failed(error.to_string()))?;
             // A read returns nothing only if compaction has removed all batches below its end.
             next = Batches::new(read.clone())

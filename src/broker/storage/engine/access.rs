@@ -131,7 +131,7 @@ impl LogReader<'_> {
 }
 
 /// The memory that one shard's engine uses.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct StorageMemory {
     /// The cache, and the indexes of the segments.
     pub cache_bytes: usize,
@@ -157,7 +157,8 @@ impl TaskMemory {
 /// behind, or while a nearly full disk is being freed. Clones share the same state.
 #[derive(Clone)]
 pub struct AppendRoom {
-    unwritten: Rc<Unwritten>,
+    /// One for each directory.
+    unwritten: Rc<[Rc<Unwritten>]>,
     unwritten_bytes_max: usize,
     written: Rc<Notify>,
 }
@@ -165,7 +166,7 @@ pub struct AppendRoom {
 impl AppendRoom {
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.unwritten.admits(self.unwritten_bytes_max)
+        self.unwritten.iter().all(|it| it.admits(self.unwritten_bytes_max))
     }
 
     pub async fn wait(&self) {
@@ -209,9 +210,14 @@ impl LogStorage {
 
     #[must_use]
     pub fn append_room(&self) -> AppendRoom {
-        let (engine, conf) = (&self.engine, &self.engine.conf);
+        Self::common_room(std::slice::from_ref(self))
+    }
+
+    /// The room that all engines of a shard have.
+    pub(crate) fn common_room(all: &[LogStorage]) -> AppendRoom {
+        let (engine, conf) = (&all[0].engine, &all[0].engine.conf);
         AppendRoom {
-            unwritten: engine.journal.unwritten.clone(),
+            unwritten: all.iter().map(|it| it.engine.journal.unwritten.clone()).collect(),
             unwritten_bytes_max: conf.append_bytes / usize::from(conf.shards),
             written: engine.signals.flushed.clone(),
         }

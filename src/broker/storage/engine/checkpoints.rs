@@ -74,7 +74,7 @@ impl Checkpointer {
                 }
                 self.engine.disk.note_operations(CHECKPOINT_OPERATIONS * jobs.len() as u32);
                 self.engine.save_deadlines().await;
-                let outcomes = write_checkpoints(self.engine.world.files(), &mut jobs).await;
+                let outcomes = write_checkpoints(self.engine.files(), &mut jobs).await;
                 let mut shortages = Vec::new();
                 for ((key, job), outcome) in keys.into_iter().zip(jobs).zip(outcomes) {
                     let shortage = self.end_checkpoint(key, job, outcome);
@@ -97,12 +97,12 @@ impl Checkpointer {
         while begun.len() < max
             && let Some(key) = self.engine.checkpoints_due.pop()
         {
-            // A truncation writes a checkpoint itself. After a failed flush, the files may lack what the logs believe.
+            // A truncation or a move writes a checkpoint itself. After a failed flush, the files may lack what the logs believe.
             let log = self
                 .engine
                 .logs
                 .get_mut(key)
-                .filter(|it| !it.is_truncating() && !self.engine.life.has_failed());
+                .filter(|it| !it.is_truncating() && !it.is_departing() && !self.engine.life.has_failed());
             let Some(mut log) = log else { continue };
             let job = self.engine.with_contents(key, |it| {
                 log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark())

@@ -171,7 +171,8 @@ impl Committer {
         for (part, end) in entry.ends() {
             if let Some(mut log) = engine.logs.writer_of(part) {
                 log.note_durable(part.segment.base_offset, end);
-                ends.push((part.segment.partition, end.next));
+                // The copy in the other directory lacks these batches, and may be the valid log by now.
+                ends.extend((!log.is_departing()).then_some((part.segment.partition, end.next)));
             }
         }
         let begun = entry.sealed().map_or(now, |(_, begun)| begun);

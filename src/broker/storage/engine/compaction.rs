@@ -98,6 +98,7 @@ impl Compactor {
             if !log.is_compacted()
                 || log.state() != LogState::Online
                 || uncompactable.binary_search(&key).is_ok()
+                || log.status().has(Work::Move)
                 || self.engine.awaits_repair(key)
             {
                 return;
@@ -114,8 +115,18 @@ impl Compactor {
                 found = Some((key, plan, policy));
             }
         });
-        self.engine.metrics.set_compaction_state(most, uncompactable.len());
+        self.publish(most, uncompactable.len());
         found.filter(|_| !self.engine.life.is_stopping())
+    }
+
+    fn publish(&self, dirty_millionths: u32, uncompactable: usize) {
+        let engine = &self.engine;
+        engine.share().dirty_millionths.set(dirty_millionths as usize);
+        let most =
+            engine.dirs.shares_of(engine.conf.shard).map(|it| it.dirty_millionths.get()).max().unwrap_or(0);
+        engine
+            .metrics
+            .set_compaction_state(most as u32, engine.publish(|it| &it.uncompactable, uncompactable as u64));
     }
 
     /// Compacts a log. Returns false if the run ended early.
@@ -161,7 +172,7 @@ impl Compactor {
                 self.engine.logs.give_up_compaction(key);
             }
         }
-        remove_unfinished(self.engine.world.files(), &self.engine.dir_of(key)).await;
+        remove_unfinished(self.engine.files(), &self.engine.dir_of(key)).await;
         false
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Time between two checks whether the disk makes progress.
-const WATCH_TICK: Duration = Duration::from_millis(250);
+pub(super) const WATCH_TICK: Duration = Duration::from_millis(250);
 
 /// The state of a shard at the start of the scheduler's window.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,6 +82,11 @@ impl DiskState {
         DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), has_committed }
     }
 
+    /// Whether a commit has ended since the last call.
+    pub(super) fn take_commit(&self) -> bool {
+        self.has_committed.take()
+    }
+
     pub(super) fn total_bytes(&self) -> i64 {
         self.space.get().0
     }
@@ -123,6 +128,15 @@ impl Engine {
         self.update_schedule(now);
     }
 
+    /// Publishes the directory's load in the scheduler's last window.
+    pub(super) fn publish_load(&self) {
+        let (scheduler, share) = (self.disk.scheduler.borrow(), self.share());
+        let Traffic { written_bytes_per_second, read_bytes_per_second, .. } = scheduler.traffic();
+        share.busy_percent.set_signed(scheduler.busy_percent().cast_signed());
+        share.written_bytes_per_second.set_signed(written_bytes_per_second.cast_signed());
+        share.read_bytes_per_second.set_signed(read_bytes_per_second.cast_signed());
+    }
+
     /// How much of the disk the commits need.
     pub(super) fn disk_load(&self) -> DiskLoad {
         self.update_schedule(self.world.mono());
@@ -151,11 +165,13 @@ impl Engine {
         self.disk.shared.publish(self.conf.shard.0, disk.note_read(gate.take_read_bytes()));
         disk.end_window(now, self.disk.shared.totals(), cpu_percent);
         gate.set_bytes_max(disk.read_bytes_max());
-        self.metrics.set_disk_speed(
-            disk.flush_time(),
-            disk.bytes_per_second(),
-            disk.commits_per_second_max(),
-        );
+        if self.index == 0 {
+            self.metrics.set_disk_speed(
+                disk.flush_time(),
+                disk.bytes_per_second(),
+                disk.commits_per_second_max(),
+            );
+        }
         self.signals.plan_due.notify();
     }
 
@@ -183,7 +199,7 @@ impl Engine {
                 self.signals.commit_due.until(|| !self.journal.lanes.is_durable()).await;
             }
             let is_waiting = !self.journal.lanes.is_durable() && !self.journal.unwritten.is_stuck();
-            let has_committed = self.disk.has_committed.take();
+            let has_committed = self.disk.take_commit();
             let goes_on = std::mem::replace(&mut was_waiting, is_waiting) && is_waiting && !has_committed;
             let before = wait;
             wait = if goes_on { wait + WATCH_TICK } else { Duration::ZERO };

@@ -327,7 +327,7 @@ impl FileKeeper {
         let freed: u64 = self.freed.borrow().iter().map(|(_, file, _)| file.size).sum();
         let unused = |lane: &Lane| lane.chain().spare_bytes();
         let bytes = freed + self.engine.journal.lanes.all().iter().map(unused).sum::<u64>();
-        self.engine.metrics.journal_spare_bytes.set(usize::try_from(bytes).unwrap_or(usize::MAX));
+        self.engine.metrics.journal_spare_bytes.set(self.engine.publish(|it| &it.spare_bytes, bytes));
     }
 
     /// Overwrites the files that wait for entries with zeros: their old records, and their blocks that were never

@@ -40,7 +40,7 @@ async fn open_head(engine: &Engine) -> Result<File, IoError> {
 async fn write_head(engine: &Engine, file: &File, head: &JournalHead) -> Result<(), IoError> {
     assert!(engine.journal.inherited().is_published(), "the manifest names a run before a head does");
     assert!(head.chains.iter().all(|it| it.oldest <= it.durable), "a restart begins at a durable entry");
-    let (block, lanes) = (sealed(engine.world.files(), &head.encode()), &engine.journal.lanes);
+    let (block, lanes) = (sealed(engine.files(), &head.encode()), &engine.journal.lanes);
     let moves_oldest =
         lanes.all().iter().zip(&head.chains).any(|(lane, head)| lane.chain().oldest() != head.oldest);
     if !moves_oldest && !head.is_closed && engine.life.is_head_written() {

@@ -149,7 +149,7 @@ impl Engine {
         };
         let (named, mut late) = (self.waits.named.borrow().clone(), Vec::new());
         for path in named {
-            if is_unused(&path) == Some(true) && size_at(self.world.files(), &path).await? > 0 {
+            if is_unused(&path) == Some(true) && size_at(self.files(), &path).await? > 0 {
                 late.push(path);
             }
         }
@@ -157,7 +157,7 @@ impl Engine {
     }
 
     async fn size_of_awaited(&self, key: TopicPartition, path: &Path) -> Result<u64, IoError> {
-        let files = self.world.files();
+        let files = self.files();
         if path != self.dir_of(key) {
             return size_at(files, path).await;
         }

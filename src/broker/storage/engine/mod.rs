@@ -13,6 +13,7 @@
 //! | `shortage` | what happens when space runs out |
 //! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
 //! | `scrubber`, `repair`, `reindex`, `missing` | find and repair damage, and wait for missing files |
+//! | `hang`, `moves` | with several directories: a disk that hangs, and this engine's steps in a move |
 //! | `erasure` | erases deleted records at once, on request |
 
 mod access;
@@ -25,11 +26,13 @@ mod deadlines;
 mod disk;
 mod erasure;
 mod files;
+mod hang;
 mod head;
 mod inherited;
 mod life;
 mod maintenance;
 mod missing;
+mod moves;
 mod open;
 mod open_logs;
 mod owner;
@@ -55,11 +58,15 @@ pub use repair::DamagedLog;
 
 use crate::Reserve;
 use access::TaskMemory;
+pub use hang::HANG_TIME;
+pub(crate) use moves::Arrival;
 use ringlog_base::ShardId;
 use ringlog_base::memory::Pool;
 use ringlog_io::World;
 use ringlog_metrics::ShardMetrics;
+use ringlog_metrics::dirs::LogDirs;
 use shared::Engine;
+pub(crate) use shared::Site;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -131,7 +138,7 @@ pub struct StorageSetup {
     pub disk: SharedDisk,
 }
 
-/// The logs of one shard. Its life has these steps: `start`, `note_replayed`, `open` for each log that exists,
+/// The logs of one shard in one directory. Its life has these steps: `start`, `note_replayed`, `open` for each log that exists,
 /// `end_recovery`, any other operations, `begin_stop` and `close`.
 pub struct LogStorage {
     engine: Rc<Engine>,
@@ -139,9 +146,15 @@ pub struct LogStorage {
 }
 
 impl LogStorage {
-    /// Creates an engine. It does nothing before `start`.
+    /// Creates an engine for a node's only directory. It does nothing before `start`.
     #[must_use]
     pub fn new(setup: StorageSetup) -> Self {
-        LogStorage { engine: Rc::new(Engine::new(setup)), tasks: Rc::default() }
+        let dirs = LogDirs::new(&[setup.conf.dir.display().to_string()], setup.conf.shards, false);
+        let site = Site { files: setup.world.files().clone(), dirs, index: 0, flushed: Rc::default() };
+        Self::at(site, setup)
+    }
+
+    pub(crate) fn at(site: Site, setup: StorageSetup) -> Self {
+        LogStorage { engine: Rc::new(Engine::new(site, setup)), tasks: Rc::default() }
     }
 }

@@ -73,6 +73,10 @@ pub enum OpenError {
 pub struct ClosingLogs(Vec<LogStatus>);
 
 impl ClosingLogs {
+    pub(crate) fn all(parts: impl Iterator<Item = ClosingLogs>) -> Self {
+        ClosingLogs(parts.flat_map(|it| it.0).collect())
+    }
+
     /// Waits until no task writes to the files. If a task created a file after the directory was removed, that would
     /// count as a failure of the disk.
     pub async fn wait(self) {
@@ -103,7 +107,7 @@ impl LogStorage {
     /// # Errors
     /// The log directory can't be listed.
     pub async fn list(&self) -> Result<SortedSet<TopicPartition>, IoError> {
-        match self.engine.world.files().list(&self.engine.conf.dir).await {
+        match self.engine.files().list(&self.engine.conf.dir).await {
             Err(IoError::NotFound(_)) => Ok(SortedSet::new()),
             names => Ok(names?.iter().filter_map(|name| name.parse().ok()).collect()),
         }
@@ -137,7 +141,7 @@ impl LogStorage {
         // directories must be created together with a checkpoint.
         let never_here = keys.filter(|key| !engine.was_here(*key));
         let dirs: Vec<PathBuf> = never_here.map(|key| engine.dir_of(key)).collect();
-        match create_log_dirs(engine.world.files(), &engine.conf.dir, &dirs).await {
+        match create_log_dirs(engine.files(), &engine.conf.dir, &dirs).await {
             Ok(()) => Some(LogOpening::CreateInDir),
             // There may still be space for some of the directories, so each log tries to create its own.
             Err(error) if error.is_shortage() => Some(LogOpening::Create),
@@ -316,7 +320,7 @@ impl LogStorage {
 
     /// Deletes the files of a log that is closed.
     pub async fn delete(&self, key: TopicPartition) {
-        let (engine, files, own) = (&self.engine, self.engine.world.files(), own_dir(key));
+        let (engine, files, own) = (&self.engine, self.engine.files(), own_dir(key));
         let _claim = engine.claim_closed(&own).await;
         if let Ok(Some(log)) = closed::examine(engine, &own, false).await {
             log.for_each_span(|span| engine.journal.released.add(span));
@@ -352,7 +356,7 @@ impl LogStorage {
     ) -> Result<PathBuf, StorageError> {
         let (mut extension, mut number) = (reason.to_owned(), 1_u64);
         loop {
-            match self.engine.world.files().list(&self.engine.dir_of(key).with_extension(&extension)).await {
+            match self.engine.files().list(&self.engine.dir_of(key).with_extension(&extension)).await {
                 Err(IoError::NotFound(_)) => return self.set_aside(key, &extension).await,
                 Err(error) => return Err(error.into()),
                 Ok(_) => number += 1,
@@ -373,7 +377,7 @@ impl LogStorage {
     ) -> LocalBoxFuture<'a, Result<PathBuf, StorageError>> {
         Box::pin(async move {
             let (engine, files, own, aside) =
-                (&self.engine, self.engine.world.files(), own_dir(key), (key, reason.to_owned()));
+                (&self.engine, self.engine.files(), own_dir(key), (key, reason.to_owned()));
             let _claims = (engine.claim_closed(&own).await, engine.claim_closed(&aside).await);
             let log = closed::examine(engine, &own, closed::is_quick_to_search(engine)).await?;
             if let Some(log) = &log {

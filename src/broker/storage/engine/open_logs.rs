@@ -59,6 +59,7 @@ pub(super) struct OpenLogs {
     totals: RefCell<QuietLogs>,
     /// The size of each topic's quiet logs, if it isn't 0.
     quiet_bytes: RefCell<SortedMap<TopicId, u64>>,
+    all_quiet_bytes: Cell<u64>,
     /// The lanes of the topics that don't use lane 0.
     lanes: RefCell<SortedMap<TopicId, u8>>,
     /// A compaction run has failed. These logs aren't compacted again until the broker restarts.
@@ -143,10 +144,18 @@ impl OpenLogs {
 
     fn change_quiet_bytes(&self, topic: TopicId, change: impl FnOnce(u64) -> u64) {
         let mut all = self.quiet_bytes.borrow_mut();
-        match change(all.get(&topic).copied().unwrap_or(0)) {
+        let before = all.get(&topic).copied().unwrap_or(0);
+        let after = change(before);
+        self.all_quiet_bytes.update(|bytes| bytes + after - before);
+        match after {
             0 => all.remove(&topic),
             bytes => all.insert(topic, bytes),
         };
+    }
+
+    /// The size of all logs.
+    pub(super) fn bytes(&self) -> u64 {
+        self.all_quiet_bytes.get() + self.active.borrow().values().map(|it| it.log.size_bytes()).sum::<u64>()
     }
 
     pub(super) fn topic_bytes(&self, topic: TopicId) -> u64 {

@@ -1,7 +1,7 @@
 //! The interface between the storage engine and the owner of its logs: events and callbacks.
 
-use crate::StorageError;
 use crate::log::{RepairError, Supplied, Wanted};
+use crate::{LogStatus, StorageError};
 use ringlog_base::{Offset, SortedMap, TopicPartition};
 use ringlog_io::LocalBoxFuture;
 use ringlog_log::epochs::EpochCache;
@@ -31,9 +31,9 @@ pub enum StorageEvent<'a> {
     Compacted { log: TopicPartition, upto: Offset },
     /// A truncation has ended. `done` is what it has made durable: `None` if the log is offline or closed.
     Truncated { log: TopicPartition, done: Option<Truncation> },
-    /// A log is offline, because it couldn't be truncated.
+    /// A log is offline, because it couldn't be truncated, or a disk failed at the end of its move.
     Failed { log: TopicPartition, error: &'a StorageError },
-    /// A write or a flush has failed. All logs are offline.
+    /// A write or a flush has failed. All logs of the directory are offline.
     DirFailed,
     /// A repair is tried again later. It has failed `earlier` times before.
     RepairFailed { log: TopicPartition, error: &'a RepairError, earlier: u32 },
@@ -41,8 +41,8 @@ pub enum StorageEvent<'a> {
     MayOpen(TopicPartition),
     /// Records have waited for this long, and no commit has ended meanwhile. Zero when the disk works again.
     DiskWaits(Duration),
-    /// The file system's total and usable space were measured.
-    Space { total_bytes: i64, usable_bytes: i64 },
+    /// A log has moved to another directory, where it has this status. It takes appends, even if it was stalled.
+    Moved { log: TopicPartition, status: &'a LogStatus },
 }
 
 /// The part of a log to remove.

@@ -276,8 +276,8 @@ impl Planning {
         }
         let live = spans.iter().filter(|(_, is_live)| *is_live).map(|(span, _)| span.bytes());
         let live_bytes = quiet.sizes().live_bytes + live.sum::<u64>();
-        engine.metrics.journal_unsorted_bytes.set(usize::try_from(live_bytes).unwrap_or(usize::MAX));
-        engine.metrics.journal_dead_bytes.set(usize::try_from(plan.space.dead_bytes).unwrap_or(usize::MAX));
+        engine.metrics.journal_unsorted_bytes.set(engine.publish(|it| &it.unsorted_bytes, live_bytes));
+        engine.metrics.journal_dead_bytes.set(engine.publish(|it| &it.dead_bytes, plan.space.dead_bytes));
         let lanes = engine.journal.lanes.all();
         let is_own = |id: FileId| {
             lanes.iter().any(|it| it.chain().id() == id.chain && it.chain().has_or_gets(id.number))

@@ -209,7 +209,7 @@ struct Repair<'a> {
 impl Repair<'_> {
     async fn run(&self) -> Result<(), RepairError> {
         let (engine, key) = (self.engine, self.key);
-        let (files, unopened) = (engine.world.files(), &engine.repairs.unopened);
+        let (files, unopened) = (engine.files(), &engine.repairs.unopened);
         let due = unopened.borrow().get(&key).and_then(|it| Some((it.segment.clone()?, it.status.clone())));
         if let Some((job, status)) = due {
             let _claim = status.claim(Work::Repair);

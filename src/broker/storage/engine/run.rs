@@ -32,7 +32,11 @@ impl LogStorage {
         world.spawn(Sorter { engine: engine.clone() }.sort_task());
         world.spawn(Sorter { engine: engine.clone() }.copy_task());
         world.spawn(maintenance().tick_task());
-        world.spawn(engine.clone().watch_disk_task());
+        // A broker with one disk is demoted as a whole if the disk hangs.
+        match engine.dirs.are_several() {
+            true => world.spawn(engine.clone().isolate_hang_task()),
+            false => world.spawn(engine.clone().watch_disk_task()),
+        }
         world.spawn(maintenance().retention_task());
         world.spawn(Compactor { engine: engine.clone(), tasks: self.tasks.clone() }.compaction_task());
         world.spawn(engine.clone().shortage_task());
@@ -49,7 +53,7 @@ impl LogStorage {
     /// A file can't be read or written.
     pub fn replay_journals(&self) -> LocalBoxFuture<'_, Result<Vec<Replayed>, StorageError>> {
         Box::pin(async move {
-            let (engine, conf, files) = (&self.engine, &self.engine.conf, self.engine.world.files());
+            let (engine, conf, files) = (&self.engine, &self.engine.conf, self.engine.files());
             let new_id = u64::from_le_bytes(engine.world.secret().as_chunks().0[0]);
             let plan = ReplayPlan {
                 dir: &conf.dir,

@@ -141,7 +141,7 @@ impl Scrubber {
             return;
         };
         let dir = engine.dir_of(key);
-        let names = match engine.world.files().list(&dir).await {
+        let names = match engine.files().list(&dir).await {
             Ok(names) => names,
             Err(IoError::NotFound(_)) => {
                 if checks.is_empty() && self.with_log(key, |_| ()).is_some() {

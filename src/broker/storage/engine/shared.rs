@@ -21,18 +21,31 @@ use crate::{Reserve, StorageError};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
-use ringlog_io::World;
+use ringlog_io::{Files, World};
 use ringlog_log::plan::Limits;
-use ringlog_metrics::ShardMetrics;
+use ringlog_metrics::dirs::{DirShare, LogDir, LogDirs};
+use ringlog_metrics::{Gauge, ShardMetrics};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The place of an engine among the engines of its shard.
+pub(crate) struct Site {
+    pub(crate) files: Files,
+    pub(crate) dirs: Arc<LogDirs>,
+    pub(crate) index: usize,
+    /// `Signals::flushed`, which the engines share so that a task can wait for all of them.
+    pub(crate) flushed: Rc<Notify>,
+}
+
 /// The dependencies and the owners of state. No field is ever replaced, and each owner changes only through its methods.
 pub(super) struct Engine {
     pub(super) world: World,
     pub(super) conf: StorageConf,
+    pub(super) dirs: Arc<LogDirs>,
+    /// The index of this engine's directory in `dirs`.
+    pub(super) index: usize,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) reserve: Rc<Reserve>,
     pub(super) reporter: Reporter,
@@ -78,14 +91,19 @@ pub(super) struct Signals {
 }
 
 impl Engine {
-    pub(super) fn new(StorageSetup { world, conf, metrics, reserve, disk }: StorageSetup) -> Self {
+    pub(super) fn new(
+        Site { files, dirs, index, flushed }: Site,
+        StorageSetup { world, conf, metrics, reserve, disk }: StorageSetup,
+    ) -> Self {
         let cache_bytes = conf.tail_cache_bytes / usize::from(conf.shards);
         let cache = TailCache::new(cache_bytes - Limits::index_bytes(cache_bytes));
-        let journal = Journal::new(world.files(), cache, &conf.dir);
+        let journal = Journal::new(&files, cache, &conf.dir);
         let (shortage, disk) = (Shortage::new(journal.unwritten.clone()), DiskState::new(disk));
         Engine {
             world,
             conf,
+            dirs,
+            index,
             metrics,
             reserve,
             reporter: Reporter::default(),
@@ -102,8 +120,28 @@ impl Engine {
             file_orders: FileOrders::default(),
             sorting: Sorting::default(),
             life: Life::default(),
-            signals: Signals::default(),
+            signals: Signals { flushed, ..Signals::default() },
         }
+    }
+
+    pub(super) fn files(&self) -> &Files {
+        &self.journal.files
+    }
+
+    pub(super) fn log_dir(&self) -> &LogDir {
+        &self.dirs.all()[self.index]
+    }
+
+    /// This shard's figures for the directory.
+    pub(super) fn share(&self) -> &DirShare {
+        self.log_dir().share(self.conf.shard)
+    }
+
+    /// Sets one of this shard's figures for the directory. Returns its sum over all directories.
+    pub(super) fn publish(&self, gauge: fn(&DirShare) -> &Gauge, value: u64) -> usize {
+        gauge(self.share()).set(usize::try_from(value).unwrap_or(usize::MAX));
+        let sum: u64 = self.dirs.shares_of(self.conf.shard).map(|share| gauge(share).get()).sum();
+        usize::try_from(sum).unwrap_or(usize::MAX)
     }
 
     /// Reports an event. No `RefCell` may be borrowed meanwhile, because the owner may use the engine.
@@ -210,10 +248,16 @@ impl Engine {
     /// Takes the log directory out of service. After an EIO the kernel reports the next flush as successful although
     /// data is lost, so this process must not acknowledge anything more in this directory.
     pub(super) fn fail_log_dir(&self, error: &StorageError) {
+        self.go_offline(&error.to_string());
+    }
+
+    pub(super) fn go_offline(&self, error: &str) {
         if self.life.has_failed() {
             return;
         }
-        tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
+        let dir = self.log_dir().path();
+        tracing::error!(dir, %error, "the log directory failed; its partitions are offline until the broker restarts");
+        self.log_dir().fail(error.to_owned());
         self.life.fail();
         self.journal.unwritten.stall();
         self.signals.planned.notify();

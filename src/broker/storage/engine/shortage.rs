@@ -26,6 +26,16 @@ use std::time::Duration;
 /// A stalled log that isn't urgent resumes when the disk has ample room, and not before this time has passed.
 const RETURN_PAUSE: Duration = Duration::from_secs(2);
 
+/// Whether one of several disks has stopped to end commits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Hang {
+    #[default]
+    None,
+    /// Appends are rejected, but the replicas stay in sync.
+    Brief,
+    Lasting,
+}
+
 /// What a shard knows about a lack of space or file descriptors.
 #[derive(Default)]
 pub(super) struct Shortage {
@@ -34,6 +44,7 @@ pub(super) struct Shortage {
     unwritten: Rc<Unwritten>,
     /// A write has run out of space, and the disk hasn't had room since.
     is_disk_full: Cell<bool>,
+    hang: Cell<Hang>,
     /// Logs that are stalled or couldn't be opened, and since when.
     blocked: RefCell<SortedMap<TopicPartition, Duration>>,
     became_acute: Notify,
@@ -50,9 +61,21 @@ impl Shortage {
             self.note_error(error);
             self.unwritten.set_lacks_room(true);
         }
-        if self.journal_error.replace(error.cloned()).is_some() && error.is_none() {
+        if self.journal_error.replace(error.cloned()).is_some()
+            && error.is_none()
+            && self.hang.get() == Hang::None
+        {
             self.unwritten.resume();
         }
+    }
+
+    /// Returns the state before.
+    pub(super) fn set_hang(&self, hang: Hang) -> Hang {
+        let before = self.hang.replace(hang);
+        if before != Hang::None && hang == Hang::None && self.journal_error.borrow().is_none() {
+            self.unwritten.resume();
+        }
+        before
     }
 
     pub(super) fn journal_error(&self) -> Option<StorageError> {
@@ -83,11 +106,16 @@ impl Shortage {
 }
 
 impl Engine {
-    /// If the journal lacks room, marks the logs whose appends wait in a lane as stalled.
+    /// If the journal lacks room or its disk hangs, marks the logs whose appends wait in a lane as stalled.
     pub(super) fn stall_appends(&self, lane: usize) {
-        let Some(cause) = self.shortage.journal_error() else { return };
+        let hung = || (self.shortage.hang.get() != Hang::None).then(|| self.hung());
+        let Some(cause) = self.shortage.journal_error().or_else(hung) else { return };
         self.journal.unwritten.stall();
         let waiting: SortedSet<_> = self.journal.lanes.all()[lane].tail().partitions().collect();
+        self.stall_logs(waiting.into_iter().collect(), &cause);
+    }
+
+    pub(super) fn stall_logs(&self, waiting: Vec<TopicPartition>, cause: &StorageError) {
         let (mut logs, mut newly) = (Vec::new(), Vec::new());
         for key in waiting {
             let Some(status) = self.logs.with(key, |log| log.status().clone()) else { continue };
@@ -102,7 +130,7 @@ impl Engine {
         self.report(StorageEvent::Stalled {
             logs: &logs,
             newly: &newly,
-            cause: Some(&cause).filter(|_| !newly.is_empty()),
+            cause: Some(cause).filter(|_| !newly.is_empty()),
         });
     }
 
@@ -160,19 +188,23 @@ impl Engine {
             }
             self.signals.plan_due.notify();
             self.forget_unblocked();
-            if !self.saves_space() {
+            if !self.saves_space() && self.shortage.hang.get() == Hang::None {
                 self.retry_blocked();
             }
         }
     }
 
     pub(super) async fn update_disk_space(&self) {
-        match self.world.files().space().await {
+        match self.files().space().await {
             Ok((total, usable)) => {
                 let [total_bytes, usable_bytes] =
                     [total, usable].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
                 self.disk.note_space(total_bytes, usable_bytes);
-                self.report(StorageEvent::Space { total_bytes, usable_bytes });
+                self.log_dir().set_space(total_bytes, usable_bytes);
+            }
+            // This call is all that an idle directory gets, and shows that it is gone.
+            Err(error @ IoError::Failed { .. }) if self.dirs.are_several() => {
+                self.fail_log_dir(&error.into())
             }
             Err(error) => tracing::debug!(%error, "the log directory's space is unknown"),
         }
@@ -200,7 +232,11 @@ impl Engine {
                     *since = now;
                     reopened.push(key);
                 }
-                Some(log) if log.is_durable() && (is_needed || (has_paused && has_ample_room)) => {
+                Some(log)
+                    if log.is_durable()
+                        && !log.is_departing()
+                        && (is_needed || (has_paused && has_ample_room)) =>
+                {
                     log.status().set_state(LogState::Online);
                     resumed.push(key);
                 }
@@ -216,15 +252,22 @@ impl Engine {
 }
 
 impl LogStorage {
+    /// Forgets that a log has waited for room, because it has moved to another disk.
+    pub(crate) fn unblock(&self, key: TopicPartition) {
+        self.engine.shortage.blocked.borrow_mut().remove(&key);
+    }
+
     /// Whether the disk is full, or some logs wait for space or file descriptors.
     #[must_use]
     pub fn lacks_room(&self) -> bool {
-        self.engine.shortage.is_acute()
+        let shortage = &self.engine.shortage;
+        shortage.is_disk_full.get() || shortage.is_acute() && shortage.hang.get() == Hang::None
     }
 
     /// The logs that are stalled or couldn't be opened for lack of room, and since when, by the monotonic clock.
     #[must_use]
     pub fn blocked_logs(&self) -> SortedMap<TopicPartition, Duration> {
-        self.engine.shortage.blocked.borrow().clone()
+        let shortage = &self.engine.shortage;
+        if shortage.hang.get() == Hang::Brief { SortedMap::new() } else { shortage.blocked.borrow().clone() }
     }
 }

@@ -336,7 +336,7 @@ impl Sorter {
     }
 
     async fn flush_group(&self, written: &[(TopicPartition, SortJob)]) -> Vec<Result<(), StorageError>> {
-        let files = self.engine.world.files();
+        let files = self.engine.files();
         if self.engine.life.is_stopping() && shares_flush(files, written.len()) {
             match written[0].1.flush_file_system().await {
                 Ok(false) => {}

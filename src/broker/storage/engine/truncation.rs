@@ -44,8 +44,10 @@ impl LogStorage {
     /// Notes durably that the owner has cut a log for a leader epoch, which is above that of the last note. The log must
     /// stay open meanwhile. `LogReader::cut_epoch` shows whether the note was written.
     pub async fn note_cut(&self, key: TopicPartition, epoch: LeaderEpoch) {
-        let (engine, files) = (&self.engine, self.engine.world.files());
-        let Some(path) = engine.logs.with(key, |log| log.cut_note(epoch)) else { return };
+        let (engine, files) = (&self.engine, self.engine.files());
+        // The claim keeps the log from moving away without the note.
+        let found = engine.logs.with(key, |log| (log.cut_note(epoch), log.status().claim(Work::Truncation)));
+        let Some((path, _claim)) = found else { return };
         let write = async || -> Result<(), StorageError> {
             files.create(&path).await?;
             Ok(files.sync_dir(&engine.dir_of(key)).await?)
@@ -57,6 +59,10 @@ impl LogStorage {
             engine.reserve.wait_for_room("a truncation", &error).await;
         }
         engine.logs.with(key, |log| log.set_cut_epoch(epoch));
+    }
+
+    pub(crate) fn awaits_truncation(&self, key: TopicPartition) -> bool {
+        self.engine.logs.get(key).is_some_and(|log| log.status().has(Work::Truncation))
     }
 
     /// Waits until a log isn't being truncated.

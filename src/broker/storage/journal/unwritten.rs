@@ -38,10 +38,13 @@ impl Unwritten {
 
     /// Whether an append may go on without waiting.
     pub(crate) fn admits(&self, bytes_max: usize) -> bool {
-        (self.bytes() < bytes_max
-            && !self.waits_for_space()
-            && self.pieces_max.get().is_none_or(|max| self.pieces() < max))
-            || self.is_stuck()
+        !self.is_backlogged(bytes_max) || self.is_stuck()
+    }
+
+    pub(crate) fn is_backlogged(&self, bytes_max: usize) -> bool {
+        self.bytes() >= bytes_max
+            || self.waits_for_space()
+            || self.pieces_max.get().is_some_and(|max| self.pieces() >= max)
     }
 
     pub(crate) fn waits_for_space(&self) -> bool {

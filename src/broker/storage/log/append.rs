@@ -98,6 +98,9 @@ impl PartitionLog {
         let mut header = [0; BATCH_HEADER_BYTES];
         header.copy_from_slice(&batch[..BATCH_HEADER_BYTES]);
         patch_offsets(&mut header, placed.base_offset, placed.leader_epoch);
+        if let Some(departure) = &mut self.departure {
+            departure.keep([&header, &batch[BATCH_HEADER_BYTES..]].concat().into());
+        }
         let (position, header_of_segment) = (segment.end, segment.header());
         (segment.end, segment.next) = (position + batch.len() as u64, placed.last_offset() + 1);
         let (lane, after) = self.writer.choose(&self.journal.lanes.all());

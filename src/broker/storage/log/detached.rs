@@ -102,6 +102,11 @@ impl DetachedLog {
         DetachedLog { journal: self.journal.clone(), dir: dir.to_owned(), segments, holds, ..*self }
     }
 
+    /// Whether a read that began while the log was open may still need its files.
+    pub(crate) fn is_being_read(&self) -> bool {
+        self.segments.iter().any(|(segment, _)| Rc::strong_count(&segment.files) > 1)
+    }
+
     pub(crate) fn holds(&self) -> Ref<'_, Holds> {
         self.holds.borrow()
     }

@@ -28,6 +28,7 @@ mod sort;
 mod summary;
 mod sweeps;
 mod timestamp;
+mod transfer;
 mod truncate;
 
 pub(crate) use cache::{Borrower, CacheQueue, CachedRange, TailCache};
@@ -51,6 +52,7 @@ pub(crate) use search::Searches;
 pub(crate) use sort::SortJob;
 pub(crate) use sweeps::Sweeps;
 pub use timestamp::{TimestampAndOffset, TimestampPlan, search_batch};
+pub(crate) use transfer::{CopyError, Departure, LogCopy, Snapshot};
 pub(crate) use truncate::TruncationJob;
 
 use crate::StorageError;
@@ -139,6 +141,8 @@ pub(crate) struct PartitionLog {
     checkpointed: Checkpointed,
     /// Files that are removed after the next checkpoint.
     obsolete_files: Vec<PathBuf>,
+    /// `Some` in the last step of a move to another directory.
+    departure: Option<Box<Departure>>,
 }
 
 impl PartitionLog {

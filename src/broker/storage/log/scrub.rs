@@ -153,7 +153,7 @@ impl PartitionLog {
     }
 
     /// The segment that has this layout, unless segments are being truncated or replaced.
-    fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment> {
+    pub(super) fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment> {
         let found = self.segments.iter().find(|segment| Rc::ptr_eq(segment.files.shared_layout(), layout));
         found.filter(|_| !self.is_truncating() && !self.status.has(Work::Replacement))
     }

@@ -228,6 +228,7 @@ impl PartitionLog {
     /// Lets an empty log start at another offset. A restart finds that start by the first batch.
     pub(crate) fn start_at(&mut self, at: Offset, now_ms: i64) {
         assert_eq!(self.size_bytes(), 0, "the log is empty");
+        self.departure.iter_mut().for_each(|it| it.start_at(at));
         self.segments.clear();
         self.push_segment(at, now_ms);
         self.log_start = at;

@@ -126,23 +126,23 @@ impl<'a> Import<'a> {
         let single = self.take("log.dir");
         let Some(dirs) = self.take("log.dirs").or(single) else { return };
         let dirs: Vec<&str> = dirs.split(',').map(str::trim).filter(|dir| !dir.is_empty()).collect();
-        let Some((first, others)) = dirs.split_first() else { return };
-        if !others.is_empty() {
-            self.missing
-                .push(format!("log.dirs: a node has one data directory; not used: {}", others.join(", ")));
-        }
-        let dir = format!("{}{DATA_SUFFIX}", first.trim_end_matches('/'));
-        let all = dirs.iter().copied().chain(self.peek("metadata.log.dir"));
-        if let Some(kafka) = all.into_iter().find(|kafka| *kafka == "/" || Path::new(&dir).starts_with(kafka))
+        let Some(first) = dirs.first() else { return };
+        let key = if dirs.len() > 1 { "log.dirs" } else { "data.dir" };
+        let beside: Vec<String> =
+            dirs.iter().map(|dir| format!("{}{DATA_SUFFIX}", dir.trim_end_matches('/'))).collect();
+        let mut all = dirs.iter().copied().chain(self.peek("metadata.log.dir"));
+        if let Some(kafka) =
+            all.find(|kafka| *kafka == "/" || beside.iter().any(|dir| Path::new(dir).starts_with(kafka)))
         {
-            self.open.push(format!("data.dir: name a folder that isn't in {kafka}, which has Kafka's files"));
+            self.open.push(format!("{key}: name a folder that isn't in {kafka}, which has Kafka's files"));
             return;
         }
+        let dir = beside.join(",");
         self.changed.push(format!(
-            "log.dirs: data.dir = {dir}, beside Kafka's folder, because neither can use the other's files. If {first} \
+            "log.dirs: {key} = {dir}, beside Kafka's folder, because neither can use the other's files. If {first} \
              is a disk of its own, choose another place. MirrorMaker copies topics from one cluster to the other"
-        ));
-        self.set("data.dir", dir);
+));
+        self.set(key, dir);
     }
 
     /// Converts settings whose name ends in a unit of time. If a setting is given in several units, the smallest unit

@@ -49,7 +49,7 @@ fn a_member_of_a_cluster_keeps_its_place() {
             "peer.listen = \"0.0.0.0:9093\"",
             "peer.advertised = \"b:9093\"",
             "coordinator.voters = \"1@a:9093,2@b:9093,3@c:9093\"",
-            "data.dir = \"/disk1/kafka-ringlog\"",
+            "log.dirs = \"/disk1/kafka-ringlog,/disk2/kafka-ringlog\"",
             "num.partitions = 6",
             "min.insync.replicas = 2",
             "log.retention.ms = 172800000",
@@ -110,7 +110,7 @@ fn a_file_with_a_secret_is_to_be_made_private() {
 #[test]
 fn the_data_is_never_in_a_folder_of_kafka() {
     for (text, data_dir) in [
-        ("log.dirs=/data/,/data2", Some("/data-ringlog")),
+        ("log.dirs=/data/", Some("/data-ringlog")),
         ("log.dirs=/disk/kafka,/disk", None),
         ("log.dir=/\n", None),
         ("log.dirs=/disk/kafka\nmetadata.log.dir=/disk", None),

@@ -230,9 +230,7 @@ impl<'a> Import<'a> {
         self.users(read);
         let single = self.take("log.dir");
         match self.take("log.dirs").or(single) {
-            Some(dirs) if parts(dirs).count() > 1 => {
-                self.refuse("data.dir", "a broker has one data directory; name only one")
-            }
+            Some(dirs) if parts(dirs).count() > 1 => self.set("log.dirs", dirs),
             Some(dir) => self.set("data.dir", dir),
             None => {}
         }
@@ -596,7 +594,7 @@ mod tests {
             "KAFKA_ADVERTISED_LISTENERS=kafka:9092",
             "KAFKA_ADVERTISED_LISTENERS=OTHER://kafka:9092",
             "KAFKA_CREATE_TOPICS=a:b",
-            "KAFKA_LOG_DIRS=/a,/b",
+            "KAFKA_LOG_DIRS=/a,/a/b",
         ] {
             let problems = conf(&[SINGLE, variable]).unwrap_err();
             assert!(problems.contains(variable.split_once('=').unwrap().0), "{variable}: {problems}");

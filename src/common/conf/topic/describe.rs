@@ -149,8 +149,11 @@ fn describe_kafka_only(setting: &KafkaOnlySetting, broker: &EffectiveConf<'_>) -
 }
 
 fn describe_broker_key(key: &ConfigKey, broker: &EffectiveConf<'_>) -> ConfigEntry {
+    // Kafka's tools read the directory from `log.dirs`, even if there is only one.
+    let name =
+        if key.name == "log.dirs" && broker.value(key.name).is_empty() { "data.dir" } else { key.name };
     let mut synonyms: Vec<ConfigSynonym> =
-        broker.synonyms(key.name).into_iter().filter(|layer| !layer.value.is_empty()).collect();
+        broker.synonyms(name).into_iter().filter(|layer| !layer.value.is_empty()).collect();
     let is_secret = key.kind == ConfigType::Secret;
     if is_secret {
         synonyms.iter_mut().for_each(|synonym| synonym.value.clear());

@@ -25,6 +25,8 @@ pub mod alter_mirror_request;
 pub mod alter_mirror_response;
 pub mod alter_partition_reassignments_request;
 pub mod alter_partition_reassignments_response;
+pub mod alter_replica_log_dirs_request;
+pub mod alter_replica_log_dirs_response;
 pub mod alter_share_group_offsets_request;
 pub mod alter_share_group_offsets_response;
 pub mod alter_user_scram_credentials_request;
@@ -201,6 +203,8 @@ pub use alter_mirror_request::AlterMirrorRequest;
 pub use alter_mirror_response::AlterMirrorResponse;
 pub use alter_partition_reassignments_request::AlterPartitionReassignmentsRequest;
 pub use alter_partition_reassignments_response::AlterPartitionReassignmentsResponse;
+pub use alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
+pub use alter_replica_log_dirs_response::AlterReplicaLogDirsResponse;
 pub use alter_share_group_offsets_request::AlterShareGroupOffsetsRequest;
 pub use alter_share_group_offsets_response::AlterShareGroupOffsetsResponse;
 pub use alter_user_scram_credentials_request::AlterUserScramCredentialsRequest;
@@ -404,6 +408,7 @@ pub const SCHEMAS: &[Schema] = &[
     Schema { key: 31, name: "DeleteAcls", min: 1, max: 3, flexible_from: 2 },
     Schema { key: 32, name: "DescribeConfigs", min: 1, max: 4, flexible_from: 4 },
     Schema { key: 33, name: "AlterConfigs", min: 0, max: 2, flexible_from: 2 },
+    Schema { key: 34, name: "AlterReplicaLogDirs", min: 1, max: 2, flexible_from: 2 },
     Schema { key: 35, name: "DescribeLogDirs", min: 1, max: 5, flexible_from: 2 },
     Schema { key: 36, name: "SaslAuthenticate", min: 0, max: 2, flexible_from: 2 },
     Schema { key: 37, name: "CreatePartitions", min: 0, max: 3, flexible_from: 2 },
@@ -487,6 +492,7 @@ pub fn with_request<R: Run>(key: i16, run: R) -> Option<R::Out> {
         31 => run.run::<delete_acls_request::DeleteAclsRequest>(),
         32 => run.run::<describe_configs_request::DescribeConfigsRequest>(),
         33 => run.run::<alter_configs_request::AlterConfigsRequest>(),
+        34 => run.run::<alter_replica_log_dirs_request::AlterReplicaLogDirsRequest>(),
         35 => run.run::<describe_log_dirs_request::DescribeLogDirsRequest>(),
         36 => run.run::<sasl_authenticate_request::SaslAuthenticateRequest>(),
         37 => run.run::<create_partitions_request::CreatePartitionsRequest>(),
@@ -566,6 +572,7 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
         31 => run.run::<delete_acls_response::DeleteAclsResponse>(),
         32 => run.run::<describe_configs_response::DescribeConfigsResponse>(),
         33 => run.run::<alter_configs_response::AlterConfigsResponse>(),
+        34 => run.run::<alter_replica_log_dirs_response::AlterReplicaLogDirsResponse>(),
         35 => run.run::<describe_log_dirs_response::DescribeLogDirsResponse>(),
         36 => run.run::<sasl_authenticate_response::SaslAuthenticateResponse>(),
         37 => run.run::<create_partitions_response::CreatePartitionsResponse>(),

@@ -4,6 +4,7 @@
 use super::many_settings::{Changed, Named, Resource, change_in_parts};
 use super::{Context, Plan, denied, error_and_message};
 use crate::{PlanContinuation, steps};
+use ringlog_base::shared_names::CORDON_KEY;
 use ringlog_base::{ErrorCode, LookupMap, NodeId, Seen, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ConfigTarget, check_topic_name};
 use ringlog_conf::TopicConf;
@@ -136,7 +137,23 @@ fn check_values(
     let is_one_broker = matches!(target, ConfigTarget::Broker(_));
     check_level(configs.keys().map(String::as_str), is_one_broker).map_err(invalid)?;
     let problem = configs.iter().find_map(|(name, value)| normalize_dynamic_value(name, value).err());
+    let problem = problem.or_else(|| cordon_problem(context, configs.get(CORDON_KEY)?));
     problem.map_or(Ok(()), |why| Err(invalid(why)))
+}
+
+/// Checks a list of cordoned directories. An entry that is already in the list may stay after its directory has gone, so
+/// that it doesn't block other changes.
+fn cordon_problem(context: &Context<'_>, list: &str) -> Option<String> {
+    let stored = context.cluster.node_configs(context.node_id()).get(CORDON_KEY);
+    let is_stored =
+        |entry: &str| entry != "*" && stored.is_some_and(|it| it.split(',').any(|old| old.trim() == entry));
+    let is_valid =
+        |entry: &&str| entry.is_empty() || context.node.log_dirs.find(entry).is_some() || is_stored(entry);
+    let unknown =
+        list.split(',').map(str::trim).find(|entry| !is_valid(entry)).filter(|_| list.trim() != "*")?;
+    Some(format!(
+        "All entries in {CORDON_KEY} must be present in log.dirs, or it must be * alone. Invalid entry: {unknown}"
+    ))
 }
 
 /// Checks the settings that a topic would have.

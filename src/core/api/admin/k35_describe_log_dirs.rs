@@ -1,13 +1,15 @@
-//! DescribeLogDirs (key 35), versions 1 to 5: returns the log directory, its free space, and the sizes of its
+//! DescribeLogDirs (key 35), versions 1 to 5: returns the log directories, their free space, and the sizes of their
 //! partitions.
 //!
-//! There is one log directory. A null topic list asks for all partitions. There are no deviations from Apache Kafka.
+//! A null topic list asks for all partitions. A replica that is moving is listed in both directories. There are no
+//! deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
 use crate::has_replica;
-use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::PartitionEntry;
-use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
+use ringlog_metrics::dirs::LogDir;
+use ringlog_replica::call::{LogLocation, PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -55,36 +57,43 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     }
     let ask = |(_, partition): &(Str, TopicPartition)| PartitionCall {
         partition: *partition,
-        op: PartitionOp::Describe,
+        op: PartitionOp::Locate { move_to: None },
     };
     let calls = names.iter().map(ask).collect();
     Ok(Plan::Partitions(calls, Box::new(move |context, replies| answer(context, names, &replies))))
 }
 
 fn answer(context: &Context<'_>, names: Vec<(Str, TopicPartition)>, replies: &[PartitionReply]) -> Plan {
-    let mut topics: Vec<DescribeLogDirsTopic> = Vec::new();
-    for ((name, key), reply) in names.into_iter().zip(replies) {
-        let PartitionReply::Described { error, size_bytes, .. } = reply else { continue };
-        if !error.is_ok() {
-            continue;
+    let describe = |dir: &LogDir| {
+        let (total_bytes, usable_bytes) = dir.space();
+        let error = if dir.failure().is_some() { ErrorCode::KafkaStorageError } else { ErrorCode::None };
+        let is_cordoned =
+            context.header.version >= 5 && context.cluster.is_cordoned(context.node_id(), dir.path());
+        DescribeLogDirsResult {
+            error_code: error.code(),
+            log_dir: dir.path().into(),
+            topics: Vec::new(),
+            total_bytes,
+            usable_bytes,
+            is_cordoned,
         }
-        let partition = DescribeLogDirsPartition {
-            partition_index: key.partition.0,
-            partition_size: i64::try_from(*size_bytes).unwrap_or(i64::MAX),
-            ..Default::default()
-        };
-        match topics.last_mut().filter(|topic| topic.name == name) {
-            Some(topic) => topic.partitions.push(partition),
-            None => topics.push(DescribeLogDirsTopic { name, partitions: vec![partition] }),
+    };
+    let mut results: Vec<_> = context.node.log_dirs.all().iter().map(describe).collect();
+    for ((name, key), reply) in names.into_iter().zip(replies) {
+        let PartitionReply::Located { logs, .. } = reply else { continue };
+        for &LogLocation { dir, size_bytes, offset_lag } in logs {
+            let partition = DescribeLogDirsPartition {
+                partition_index: key.partition.0,
+                partition_size: i64::try_from(size_bytes).unwrap_or(i64::MAX),
+                offset_lag: offset_lag.unwrap_or(0),
+                is_future_key: offset_lag.is_some(),
+            };
+            let topics = &mut results[dir].topics;
+            match topics.last_mut().filter(|topic| topic.name == name) {
+                Some(topic) => topic.partitions.push(partition),
+                None => topics.push(DescribeLogDirsTopic { name: name.clone(), partitions: vec![partition] }),
+            }
         }
     }
-    let (total_bytes, usable_bytes) = context.node.space.get();
-    let result = DescribeLogDirsResult {
-        log_dir: context.node.log_dir.clone(),
-        topics,
-        total_bytes,
-        usable_bytes,
-        ..Default::default()
-    };
-    context.respond(&DescribeLogDirsResponse { results: vec![result], ..Default::default() })
+    context.respond(&DescribeLogDirsResponse { results, ..Default::default() })
 }

@@ -16,6 +16,7 @@ use super::config_resource::{
 };
 use super::many_settings::{self, Named};
 use super::{Api, Context, Plan};
+use ringlog_base::shared_names::CORDON_KEY;
 use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_cluster::{Command, CommandError, ConfigEdit, ConfigTarget, apply_edit};
 use ringlog_conf::loggers::{LogLevel, ROOT_LOGGER, is_logger};
@@ -89,7 +90,7 @@ fn changed(
     }
     let target = resolve_target(context, resource.resource_type, &resource.resource_name)?;
     let mut after = context.cluster.configs_of(&target).cloned().unwrap_or_default();
-    after.remove(ringlog_cluster::DEMOTED_KEY);
+    after.retain(|name, _| !ringlog_cluster::INTERNAL_KEYS.contains(&name.as_str()));
     let mut edits = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
         let change = change(context, &target, config)?;
@@ -157,7 +158,8 @@ fn change(
     let list = |verb: &str| {
         let otherwise = match target {
             ConfigTarget::Topic(_) => list_default(name, &context.effective_conf()),
-            // The only broker setting that is a list.
+            _ if **name == *CORDON_KEY => Some(String::new()),
+            // The only other broker setting that is a list.
             _ if **name == *"log.cleanup.policy" => Some(context.effective_conf().value(name).to_owned()),
             _ => None,
         };

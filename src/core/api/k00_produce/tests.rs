@@ -27,9 +27,7 @@ fn fixture() -> Fixture {
             let ok = Produced { error: ErrorCode::None, ..Produced::rejected(ErrorCode::None, None) };
             PartitionReply::Produced(Produced { base_offset: i64::from(op.meta.count), ..ok })
         }
-        PartitionOp::Describe => {
-            PartitionReply::Described { error: ErrorCode::None, size_bytes: 0, log_start_offset: 44 }
-        }
+        PartitionOp::Describe => PartitionReply::Described { error: ErrorCode::None, log_start_offset: 44 },
         other => panic!("unexpected call: {other:?}"),
     };
     fixture

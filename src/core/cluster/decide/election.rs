@@ -61,7 +61,8 @@ fn elect_one(
     let record = state.partition_change(topic, partition, entry.clone(), &StateOverrides::none(election));
     match record {
         Some(MetadataRecord::PartitionChange { topic, partition, entry: mut after }) => {
-            let lossy = !entry.isr.contains(&after.leader) && !entry.elr.contains(&after.leader);
+            let was_complete = entry.isr.contains(&after.leader) || entry.elr.contains(&after.leader);
+            let lossy = !was_complete || entry.offline.contains(&after.leader);
             if lossy {
                 after.unclean_epoch = Some(after.leader_epoch);
             }

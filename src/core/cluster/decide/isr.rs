@@ -99,7 +99,7 @@ fn check_members(
         // An unknown broker epoch (-1) is accepted for a current ISR member. If that broker had registered again, it
         // would no longer be in the ISR.
         let same = broker.epoch == *epoch || *epoch == BrokerEpoch(-1) && entry.isr.contains(node);
-        broker.is_active() && same && !state.is_barred(topic, entry, *node)
+        broker.is_active() && same && !entry.offline.contains(node) && !state.is_barred(topic, entry, *node)
     };
     if !change.isr.iter().all(eligible) {
         return Err(ErrorCode::IneligibleReplica);

@@ -9,6 +9,7 @@ mod demotion;
 mod election;
 mod isr;
 mod mirrors;
+mod offline;
 mod quotas;
 mod reassign;
 mod reversal;
@@ -79,6 +80,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::LeaveIsr { broker, broker_epoch, partitions } => {
             brokers::leave_isr(state, broker, broker_epoch, partitions)
         }
+        Command::ReportReplicas { broker, broker_epoch, replicas } => {
+            offline::report(state, broker, broker_epoch, replicas)
+        }
         Command::BalanceLeaders => Ok((election::balance(state), CommandOutcome::Done)),
         Command::HandOverLeaders => Ok((election::hand_over(state), CommandOutcome::Done)),
         Command::Reassign { moves, factor_may_change } => {
@@ -94,9 +98,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
             checked.and_then(|()| topics::add_partitions(state, &name, count, assignment, validate_only))
         }
         Command::SetConfigs { target, configs } => configure(state, target, |now| {
-            let demotion = now.remove_entry(crate::DEMOTED_KEY);
+            let kept = crate::INTERNAL_KEYS.map(|key| now.remove_entry(key));
             *now = configs;
-            now.extend(demotion);
+            now.extend(kept.into_iter().flatten());
         }),
         Command::EditConfigs { target, edits } => configure(state, target, |now| {
             edits.iter().for_each(|(name, change)| apply_edit(now, name, change));

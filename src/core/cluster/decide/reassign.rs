@@ -99,7 +99,7 @@ fn begin(
     target: &[NodeId],
     factor_may_change: bool,
 ) -> Result<PartitionEntry, CommandError> {
-    if let Some(why) = assignment_error(state, target, target.len()) {
+    if let Some(why) = assignment_error(state, target, &entry.replicas, target.len()) {
         return refuse(ErrorCode::InvalidReplicaAssignment, why);
     }
     let factor = without(&entry.replicas, &entry.removing).len();

@@ -110,7 +110,7 @@ fn manual(state: &ClusterState, new: &NewTopic) -> Result<Vec<Vec<NodeId>>, Comm
 }
 
 fn check_lists(state: &ClusterState, lists: &[Vec<NodeId>], factor: usize) -> Result<(), CommandError> {
-    let broken = lists.iter().find_map(|replicas| assignment_error(state, replicas, factor));
+    let broken = lists.iter().find_map(|replicas| assignment_error(state, replicas, &[], factor));
     broken.map_or(Ok(()), |why| refuse(ErrorCode::InvalidReplicaAssignment, why))
 }
 

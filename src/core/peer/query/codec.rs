@@ -14,7 +14,10 @@ use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause,
 use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
 };
-use ringlog_metrics::condition::{Condition, ConnectionLimit, DemotionReason, PartitionNames, StoreWork};
+use ringlog_metrics::condition::{
+    Condition, ConnectionLimit, DemotionReason, DirUsage, PartitionNames, StoreWork,
+};
+use ringlog_metrics::dirs::DirState;
 use ringlog_metrics::history::{Event, EventKind};
 use ringlog_metrics::incidents::{ErrorDetail, Incident, IncidentKind};
 use ringlog_metrics::layout::{
@@ -236,6 +239,13 @@ enums! {
         61 FilesMissing { token, files, losses, logs, offline, offsets },
         62 Erasure { shards, request, is_done, bytes_left, kept },
         70 MirrorThrottled { mirror, rate },
+        71 LogDir { dir, state, why, is_cordoned, usage },
+        72 ReplicasOffline(partitions),
+    }
+    DirState {
+        0 Online,
+        1 Hung,
+        2 Offline,
     }
     StoreWork {
         0 Upload,
@@ -303,6 +313,7 @@ structs! {
     Queries;
     TopicPartition { topic, partition }
     PartitionNames { count, first }
+    DirUsage { replicas, record_bytes, dead_bytes, spare_bytes, busy_percent, written_bytes_per_second, read_bytes_per_second }
     Incident { kind, client, host, what, resource, name, count, span_ms, ago_ms, paused_ms, rate; detail }
     ErrorDetail { group, transactional_id, partition, offset, message }
     Event { kind, node, ago_ms, lasted_ms, detail }

@@ -1,7 +1,7 @@
 // One broker: its state, what was found about it, its load, its replicas and its settings.
 import { get, getActivity, repeat } from "./data.js";
 import { byteRate, bytes, count, duration, h, link, number, rate, section, setText, table } from "./dom.js";
-import { diskOf, findingsList, findingsOf, onFindings, toneOf, troubles } from "./findings.js";
+import { disksOf, findingsList, findingsOf, onFindings, toneOf, troubles } from "./findings.js";
 import { settingsView } from "./settings.js";
 
 const VIEWS = [["load", "Load"], ["replicas", "Replicas"], ["settings", "Settings"]];
@@ -37,8 +37,15 @@ const storeText = (store) => `. Tiered topics: ${[
   count(store.requests, "request"), count(store.errors, "error"),
 ].join(" · ")}`;
 
-const diskText = (disk) => `Disk: ${DISK_PARTS.map(([part, what]) => `${bytes(disk[part])} ${what}`).join(" · ")}${
-  disk.store ? storeText(disk.store) : ""}`;
+// A broker with several directories also reports the state and the load of each.
+const dirText = ({ dir, detail }) => (detail ? `${dir} (${[
+  detail.state, detail.is_cordoned && "cordoned", count(detail.replicas, "replica"), `${detail.busy_percent} % busy`,
+  `${bytes(detail.written_bytes_per_second)}/s written`,
+].filter(Boolean).join(", ")})` : "Disk");
+
+const partsText = (disk) => disk.detail?.why || DISK_PARTS.map(([part, what]) => `${bytes(disk[part])} ${what}`).join(" · ");
+
+const diskText = (disk) => `${dirText(disk)}: ${partsText(disk)}${disk.store ? storeText(disk.store) : ""}`;
 
 const figure = (id, title, format, classes = "number") => ({
   id, title, value: (row) => row[id], text: (row) => format(row[id]), class: classes,
@@ -97,7 +104,7 @@ function loadView(id) {
 export function brokerPage({ words, isShown, report }) {
   const [id, view = "load"] = [Number(words[1]), words[2]];
   const [state, facts] = [h("span", {}, "Loading"), h("span")];
-  const space = h("p", { class: "facts" });
+  const space = h("p", { class: "facts lines" });
   const found = findingsList();
   const load = loadView(id);
   const replicas = table({
@@ -108,8 +115,8 @@ export function brokerPage({ words, isShown, report }) {
 
   function draw() {
     found.update(findingsOf(id));
-    space.hidden = !diskOf(id);
-    if (diskOf(id)) setText(space, diskText(diskOf(id)));
+    space.hidden = disksOf(id).length === 0;
+    setText(space, disksOf(id).map(diskText).join("\n"));
     const broker = cluster?.brokers.find((one) => one.id === id);
     if (cluster) setText(state, broker ? brokerState(broker, cluster.controller) : "The cluster has no such broker.");
     if (!broker) return;

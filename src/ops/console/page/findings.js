@@ -19,7 +19,7 @@ export function onFindings(next) {
 
 export const findingsOf = (broker) => (findings ?? []).filter((finding) => finding.brokers.includes(broker));
 
-export const diskOf = (broker) => disks.find((disk) => disk.broker === broker);
+export const disksOf = (broker) => disks.filter((disk) => disk.broker === broker);
 
 // The errors and warnings among findings.
 export const troubles = (some = findings ?? []) => some.filter((finding) => finding.level !== "note");

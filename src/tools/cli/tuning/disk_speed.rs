@@ -153,7 +153,7 @@ fn read(path: &Path) -> Result<Option<DiskSpeed>, String> {
 /// # Errors
 /// The file with the results exists but can't be used. The message is for the operator.
 pub(crate) fn derive_settings(layers: &mut ConfigLayers) -> Result<Vec<Setting>, String> {
-    let path = Path::new(layers.value("data.dir").0).join(FILE_NAME);
+    let path = Path::new(&layers.log_dirs()[0]).join(FILE_NAME);
     let shown = path.display().to_string();
     let speed = read(&path)
         .map_err(|why| format!("{shown}: {why}; run `ringlog iotune` again, or delete the file"))?;

@@ -13,6 +13,7 @@ use ringlog_client::{BrokerConnection, ClientError};
 use ringlog_diagnosis::{Facts, names};
 use ringlog_io::{NetError, Runtime as _};
 use ringlog_metrics::condition::{Condition, PartitionNames, RACK_SETTING};
+use ringlog_metrics::dirs::DirState;
 use ringlog_metrics::layout::{Broker, Cleanup, Partition, Topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
@@ -226,7 +227,16 @@ async fn disks(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), 
         disks.replicas().map(|(topic, partition, bytes)| ((topic, partition), bytes)).collect();
     for dir in &disks.0 {
         if dir.error_code == ErrorCode::KafkaStorageError.code() {
-            report(facts, id, Condition::DiskFailed);
+            let (state, why, is_cordoned) =
+                (DirState::Offline, "the broker's log has the reason".to_owned(), dir.is_cordoned);
+            let offline = Condition::LogDir {
+                dir: dir.log_dir.to_string(),
+                state,
+                why,
+                is_cordoned,
+                usage: Default::default(),
+            };
+            report(facts, id, if disks.0.len() == 1 { Condition::DiskFailed } else { offline });
         } else if let (Ok(total_bytes), Ok(free_bytes)) =
             (dir.total_bytes.try_into(), dir.usable_bytes.try_into())
         {

@@ -1,7 +1,7 @@
 //! Keeps this node from joining a quorum whose metadata log was started independently of the metadata that this node
 //! knows. A history ID (`cluster::HistoryId`) tells such logs apart.
 //!
-//! Every node stores the ID in its data directory. A broker that doesn't vote stores no other metadata. Without the ID
+//! Every node stores the ID in each data directory. A broker that doesn't vote stores no other metadata. Without the ID
 //! it would accept the empty metadata of a new quorum, and delete all its partitions.
 
 use super::MetadataQuorum;
@@ -13,7 +13,7 @@ use ringlog_quorum::extend_crc;
 use ringlog_shard_context::message::ShardMessage;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use std::path::Path;
+use ringlog_storage::DataDir;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,14 +30,14 @@ const ADVICE: &str = "The voters have probably started with empty disks, and hav
 /// The file that stores the history ID of this node's metadata.
 struct HistoryFile<'a> {
     node: &'a NodeContext,
-    dir: &'a Path,
+    dir: &'a DataDir,
 }
 
 impl HistoryFile<'_> {
     /// Reads the history ID. `None` if the file is missing or damaged.
     async fn read(&self) -> Option<HistoryId> {
-        let path = self.dir.join(HISTORY_FILE);
-        let read = async { self.node.world().files().open(&path).await?.read(0, BLOCK_BYTES).await };
+        let path = self.dir.path.join(HISTORY_FILE);
+        let read = async { self.dir.files.open(&path).await?.read(0, BLOCK_BYTES).await };
         match read.await {
             Err(IoError::NotFound(_)) => None,
             // A crash has interrupted the first write.
@@ -54,7 +54,9 @@ impl HistoryFile<'_> {
 
     /// Writes the file, and tries again until that succeeds.
     async fn store(&self, history: HistoryId) {
-        while let Err(error) = self.write(history).await {
+        while let Err(error) = self.write(history).await
+            && self.dir.state().failure().is_none()
+        {
             if let Some(suppressed) = self.node.may_log(HISTORY_FILE) {
                 tracing::warn!(%error, suppressed, "the history of the metadata can't be stored yet");
             }
@@ -63,7 +65,7 @@ impl HistoryFile<'_> {
     }
 
     async fn write(&self, history: HistoryId) -> Result<(), IoError> {
-        let (files, dir) = (self.node.world().files(), self.dir);
+        let (files, dir) = (&self.dir.files, &self.dir.path);
         let fresh = dir.join(format!("{HISTORY_FILE}.new"));
         let file = files.create(&fresh).await?;
         let mut block = files.alloc(BLOCK_BYTES);
@@ -80,18 +82,20 @@ impl HistoryFile<'_> {
 impl MetadataQuorum {
     /// Reads the stored history ID. If the file has no ID, writes it as soon as the metadata contains it.
     pub(super) async fn load_history(self: &Rc<Self>) {
-        if let Some(history) = (HistoryFile { node: &self.node, dir: &self.dir.path }).read().await {
-            let mut out = self.node.outbox();
-            self.announce_history(history, &mut out);
-            return self.node.route(out);
-        }
-        let quorum = self.clone();
-        self.node.world().spawn(async move {
-            quorum.signals.committed.until(|| quorum.profile.history().is_some()).await;
-            if let Some(history) = quorum.profile.history() {
-                HistoryFile { node: &quorum.node, dir: &quorum.dir.path }.store(history).await;
+        for dir in self.dirs.iter() {
+            match (HistoryFile { node: &self.node, dir }).read().await {
+                Some(_) if self.profile.history().is_some() => {}
+                Some(history) => self.node.with_outbox(|out| self.announce_history(history, out)),
+                None => self.node.world().spawn(self.clone().store_history(dir.clone())),
             }
-        });
+        }
+    }
+
+    async fn store_history(self: Rc<Self>, dir: DataDir) {
+        self.signals.committed.until(|| self.profile.history().is_some()).await;
+        if let Some(history) = self.profile.history() {
+            HistoryFile { node: &self.node, dir: &dir }.store(history).await;
+        }
     }
 
     fn announce_history(&self, history: HistoryId, out: &mut Outbox) {

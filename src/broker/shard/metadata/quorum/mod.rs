@@ -18,7 +18,8 @@
 //!
 //! | type | file | duty |
 //! |---|---|---|
-//! | `MetadataLog` | `log_files` | writes and reads the two files of the log, and finds damage |
+//! | `MetadataLog` | `metadata_log` | keeps the log in all directories of the node |
+//! | `LogFiles` | `log_files` | writes and reads the two files of the log in one directory, and finds damage |
 //! | `Publisher` | `publisher` | sends committed metadata to the shards, and tracks what they have applied |
 //! | `ControllerLocator` | `locator` | knows which node is the active controller |
 //!
@@ -34,13 +35,13 @@ mod learn;
 mod locator;
 mod log_files;
 mod log_tasks;
+mod metadata_log;
 mod publisher;
 mod status;
 mod versions;
 mod voter;
 mod voter_changes;
 
-use super::MetadataDir;
 use super::health::Health;
 use bytes::Bytes;
 use controller::Controller;
@@ -48,13 +49,14 @@ use locator::ControllerLocator;
 use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Semaphore};
-use ringlog_cluster::{ClusterState, Command, Handover, MetadataRecord};
+use ringlog_cluster::{ClusterState, Command, Handover, MetadataRecord, MetadataVersion};
 use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::profile::OwnProfile;
+use ringlog_storage::DataDir;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -67,7 +69,7 @@ use voter_changes::VoterChanges;
 pub(super) struct MetadataQuorum {
     node: Rc<NodeContext>,
     health: Rc<Health>,
-    dir: MetadataDir,
+    dirs: Rc<[DataDir]>,
     profile: Rc<OwnProfile>,
     node_metrics: Arc<NodeMetrics>,
     locator: ControllerLocator,
@@ -135,7 +137,7 @@ impl MetadataQuorum {
     pub(super) fn new(
         node: Rc<NodeContext>,
         health: Rc<Health>,
-        dir: MetadataDir,
+        dirs: Rc<[DataDir]>,
         profile: Rc<OwnProfile>,
         node_metrics: Arc<NodeMetrics>,
     ) -> Rc<Self> {
@@ -160,7 +162,7 @@ impl MetadataQuorum {
             locator: ControllerLocator::new(node.clone()),
             node,
             health,
-            dir,
+            dirs,
             profile,
             node_metrics,
             state,
@@ -184,7 +186,7 @@ impl MetadataQuorum {
         world.spawn(self.clone().expire_tokens_task());
         world.spawn(self.clone().forget_topics_task());
         world.spawn(self.clone().learn_task());
-        world.spawn(self.dir.reserve.clone().refill_task());
+        self.dirs.iter().for_each(|dir| world.spawn(dir.reserve.clone().refill_task()));
         if let Some(log) = log {
             self.start_voter(log);
         }
@@ -208,6 +210,10 @@ impl MetadataQuorum {
     /// The last entry of the log that is committed and applied here.
     pub(super) fn index(&self) -> u64 {
         self.state.borrow().index
+    }
+
+    pub(super) fn metadata_version(&self) -> MetadataVersion {
+        self.state.borrow().cluster.metadata_version()
     }
 
     /// Returns a cluster-wide broker setting from the quorum's metadata, which may be newer than the shards' copies.

@@ -1,7 +1,7 @@
 //! This node's work as a current or future voter. This module feeds events to the quorum's state machine, and carries
 //! out its effects.
 
-use super::log_files::MetadataLog;
+use super::metadata_log::MetadataLog;
 use super::{MetadataQuorum, State, decode_records};
 use crate::voter_address;
 use bytes::Bytes;
@@ -87,7 +87,7 @@ impl MetadataQuorum {
 
     /// Recovers this node's log.
     pub(super) async fn load_voter(&self) -> Result<Voter, String> {
-        let log = Rc::new(MetadataLog::new(self.node.clone(), self.dir.clone()));
+        let log = Rc::new(MetadataLog::new(self.node.clone(), &self.dirs));
         let recovered = log.open(self.profile.history().is_some()).await?;
         let conf = self.machine_conf();
         check_log(&conf, &recovered)?;

@@ -352,6 +352,7 @@ impl Recovery<'_> {
                 has_old_pages: false,
             },
             obsolete_files: Vec::new(),
+            departure: None,
         };
         RecoveredLog { log, state: self.state, tolerated: None }
     }

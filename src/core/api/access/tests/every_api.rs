@@ -277,6 +277,16 @@ const ADMIN: &[Row] = &[
         let request = AlterConfigsRequest { resources: vec![resource], validate_only: false };
         client.ask::<AlterConfigsResponse>(&request).responses[0].error_code
     }),
+    (34, CLUSTER, |client| {
+        let topics = vec![alter_replica_log_dirs_request::AlterReplicaLogDirTopic {
+            name: text("t"),
+            partitions: vec![0],
+        }];
+        let dirs = vec![alter_replica_log_dirs_request::AlterReplicaLogDir { path: text("/more"), topics }];
+        client.ask::<AlterReplicaLogDirsResponse>(&AlterReplicaLogDirsRequest { dirs }).results[0].partitions
+            [0]
+        .error_code
+    }),
     (35, CLUSTER, |client| {
         client.ask::<DescribeLogDirsResponse>(&DescribeLogDirsRequest::default()).error_code
     }),

@@ -1,0 +1,297 @@
+//! Moves one log to another directory (`docs/adr/0067-log-directories.md`).
+//!
+//! The log takes appends and serves reads all the time. In the last step, only the acknowledgements wait: the source keeps
+//! the new batches in memory, and they become durable in the target.
+
+use super::{HANG_TIME, Shared};
+use crate::engine::Arrival;
+use crate::log::{CopyError, LogCopy};
+use crate::{LogStorage, StorageError};
+use futures_lite::future::or;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::IoError;
+use ringlog_log::dirs::{MoveEntry, MoveStage};
+use std::cell::Cell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The last step begins when the copy lacks at most this many bytes, or when rounds no longer get it closer.
+const SWITCH_BYTES_MAX: u64 = 1 << 20;
+/// A round makes no pauses for the disks if it has at most this many bytes, so that it can catch up with producers.
+const UNPACED_BYTES_MAX: u64 = 16 << 20;
+/// Acknowledgements go on if the copy isn't complete after this time. The next attempt gets twice the time.
+const SWITCH_PATIENCE: Duration = Duration::from_millis(250);
+/// The pause after a round that had to be given up, or while other work keeps a log from departing.
+const ERROR_PAUSE: Duration = Duration::from_secs(1);
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Moves a log until it is where it should be.
+pub(super) async fn move_task(shared: Rc<Shared>, key: TopicPartition) {
+    while let Some((from, to)) =
+        shared.homes.get(key).zip(shared.moves.target(key)).filter(|(from, to)| from != to)
+    {
+        let entry = MoveEntry { key, id: shared.world.random(), stage: MoveStage::Future };
+        let mover = Mover {
+            shared: &shared,
+            key,
+            to,
+            source: &shared.engines[from],
+            target: &shared.engines[to],
+            entry,
+        };
+        let (partition, [from, dir]) =
+            (shared.name_of(key), [from, to].map(|dir| shared.dirs.all()[dir].path()));
+        match mover.run().await {
+            Ok(()) => {
+                tracing::info!(%partition, from, to = dir, "a replica has moved to another log directory")
+            }
+            Err(End::Cancelled) => {}
+            Err(End::GivenUp(why)) => {
+                tracing::error!(%partition, from, to = dir, why, "a move between log directories is given up");
+                if shared.moves.target(key) == Some(to) {
+                    break;
+                }
+            }
+        }
+    }
+    shared.moves.remove(key);
+}
+
+/// Why a log hasn't moved.
+enum End {
+    Cancelled,
+    GivenUp(String),
+}
+
+struct Mover<'a> {
+    shared: &'a Shared,
+    key: TopicPartition,
+    to: usize,
+    source: &'a LogStorage,
+    target: &'a LogStorage,
+    entry: MoveEntry,
+}
+
+impl Mover<'_> {
+    fn is_wanted(&self) -> bool {
+        self.shared.moves.target(self.key) == Some(self.to)
+    }
+
+    /// Returns whether an event has happened before the time was over.
+    async fn within(&self, time: Duration, event: impl Future) -> bool {
+        let happened = async {
+            event.await;
+            true
+        };
+        let late = async {
+            self.shared.world.sleep(time).await;
+            false
+        };
+        or(happened, late).await
+    }
+
+    async fn pause(&self, time: Duration) {
+        self.within(time, self.shared.moves.until(|| !self.is_wanted())).await;
+    }
+
+    fn target_error(&self, error: &StorageError) -> End {
+        if !error.is_shortage() {
+            self.target.fail(error);
+        }
+        End::GivenUp(error.to_string())
+    }
+
+    async fn run(&self) -> Result<(), End> {
+        // The folder is made before the move has its turn, so that a restart finds all moves.
+        let prepared = match self.target.begin_copy(self.entry).await {
+            Ok(copy) => self.prepare(copy).await,
+            Err(error) => Err(self.target_error(&error.into())),
+        };
+        let left = MoveEntry { stage: MoveStage::Left, ..self.entry };
+        let end = match prepared {
+            Ok(end) => match self.switch(left, end).await {
+                Ok(true) => return self.remove_original(left).await,
+                Ok(false) => {
+                    return Err(End::GivenUp(
+                        "a disk has failed; the replica is offline until a restart".to_owned(),
+                    ));
+                }
+                Err(shortage) => End::GivenUp(shortage.to_string()),
+            },
+            Err(end) => end,
+        };
+        if !self.shared.moves.is_stopping()
+            && !self.target.has_failed()
+            && let Err(error) = self.target.remove_entry(self.entry).await
+        {
+            self.target.fail(&error.into());
+        }
+        Err(end)
+    }
+
+    /// Completes the copy. Returns its end offset, and leaves the original departing.
+    async fn prepare(&self, mut copy: LogCopy) -> Result<Offset, End> {
+        let cancelled = async {
+            self.shared.moves.until(|| !self.is_wanted()).await;
+            None
+        };
+        let _turn =
+            or(cancelled, async { Some(self.shared.moves.turn().await) }).await.ok_or(End::Cancelled)?;
+        let gone = || End::GivenUp("the log is offline".to_owned());
+        let _claim = self.source.claim_for_move(self.key).ok_or_else(gone)?;
+        let (mut last_lag, mut patience) = (None, SWITCH_PATIENCE);
+        while self.is_wanted() {
+            let snapshot = self.source.snapshot(self.key).ok_or_else(gone)?;
+            if self.target.has_failed() || self.target.is_nearly_full() {
+                return Err(End::GivenUp("the target is offline or nearly full".to_owned()));
+            }
+            // At least one round comes first, because even empty segments take time.
+            let lag = copy.lag_bytes(&snapshot);
+            let is_close = last_lag
+                .replace(lag)
+                .is_some_and(|last| lag <= SWITCH_BYTES_MAX || (last..=UNPACED_BYTES_MAX).contains(&lag));
+            let outcome = match is_close.then(|| self.source.begin_departure(self.key)).flatten() {
+                Some((snapshot, checkpoint)) => {
+                    let end = checkpoint.durable;
+                    self.shared.moves.begin_switch(self.key);
+                    let finish = async {
+                        self.round(&mut copy, snapshot, false).await?;
+                        copy.finish(checkpoint).await.map_err(CopyError::Target)
+                    };
+                    match self.finish_in_time(finish, patience).await {
+                        Ok(true) => return Ok(end),
+                        outcome => {
+                            patience = (2 * patience).min(HANG_TIME);
+                            outcome.map(drop)
+                        }
+                    }
+                }
+                None => self.round(&mut copy, snapshot, lag > UNPACED_BYTES_MAX).await,
+            };
+            match outcome {
+                Err(CopyError::Target(error)) => return Err(self.target_error(&error)),
+                Err(error @ CopyError::Source(..)) => {
+                    self.source.note_copy_error(self.key, &error);
+                    last_lag = None;
+                    self.pause(ERROR_PAUSE).await;
+                }
+                Ok(()) if is_close => self.pause(BUSY_PAUSE).await,
+                Ok(()) | Err(CopyError::Interrupted) => {}
+            }
+            self.throttle().await;
+        }
+        Err(End::Cancelled)
+    }
+
+    async fn round(
+        &self,
+        copy: &mut LogCopy,
+        snapshot: crate::log::Snapshot,
+        is_paced: bool,
+    ) -> Result<(), CopyError> {
+        let Shared { world, moves, dirs, shard, .. } = self.shared;
+        let began = Cell::new(world.mono());
+        let pace = async |bytes: usize, offset: Offset| {
+            moves.set_copied(self.key, (moves.copied(self.key).0 + bytes as u64, offset));
+            dirs.all()[self.to].share(*shard).moved_bytes.add(bytes as u64);
+            moves.charge(bytes, world.mono());
+            if is_paced {
+                let pauses = [self.source, self.target].map(|it| it.pause_after_step(bytes, began.get()));
+                self.pause(pauses[0].max(pauses[1])).await;
+            }
+            if !moves.is_switching(self.key) {
+                self.throttle().await;
+            }
+            began.set(world.mono());
+            self.is_wanted() && !self.target.is_nearly_full() && !self.source.has_failed()
+        };
+        let outcome = copy.catch_up(snapshot, (world, &mut self.target.work_memory()), &pace).await;
+        moves.set_copied(self.key, copy.progress());
+        outcome
+    }
+
+    /// Waits until the operator's limit allows more bytes.
+    async fn throttle(&self) {
+        let (moves, now) = (&self.shared.moves, self.shared.world.mono());
+        let until = moves.paid_until();
+        if until > now {
+            self.within(until - now, moves.until(|| !self.is_wanted() || moves.paid_until() < until)).await;
+        }
+    }
+
+    /// Returns whether the log is still departing. The work is never dropped, because a write might then overtake a later one.
+    async fn finish_in_time(
+        &self,
+        finish: impl Future<Output = Result<(), CopyError>>,
+        patience: Duration,
+    ) -> Result<bool, CopyError> {
+        let (mut finish, mut outcome) = (pin!(finish), Ok(()));
+        if !self.within(patience, async { outcome = finish.as_mut().await }).await {
+            self.stay();
+            return finish.await.map(|()| false);
+        }
+        let departs =
+            outcome.is_ok() && self.is_wanted() && !self.source.has_failed() && !self.target.has_failed();
+        if !departs {
+            self.stay();
+        }
+        outcome.map(|()| departs)
+    }
+
+    fn stay(&self) {
+        self.shared.end_switch(self.key);
+        self.source.cancel_departure(self.key);
+    }
+
+    /// Commits the move, and lets the copy replace the original. Returns false if a disk has failed.
+    ///
+    /// # Errors
+    /// The source lacks space or file descriptors, and keeps the log.
+    async fn switch(&self, left: MoveEntry, end: Offset) -> Result<bool, IoError> {
+        let steps = async {
+            match self.source.commit_departure(left).await {
+                Err(error) if error.is_shortage() => return Err(error),
+                Err(error) => self.source.fail(&error.into()),
+                Ok(()) => match self.target.promote(self.entry).await {
+                    Ok(()) => return Ok(self.target.take_over(self.source, self.key, end).await),
+                    Err(error) => self.target.fail(&error.into()),
+                },
+            }
+            Ok(Arrival::Failed)
+        };
+        let stall = async {
+            self.shared.world.sleep(HANG_TIME).await;
+            self.source.stall_departure(self.key, self.target);
+            std::future::pending().await
+        };
+        let arrival = or(steps, stall).await.inspect_err(|_| self.stay())?;
+        if arrival == Arrival::Failed {
+            self.shared.homes.abandon(self.key);
+            self.shared.moves.set_target(self.key, None);
+            self.shared.end_switch(self.key);
+            self.source.abandon(self.key);
+            return Ok(false);
+        }
+        self.shared.homes.set(self.key, Some(self.to));
+        let closing = self.source.close_logs(&[self.key]);
+        self.source.unblock(self.key);
+        if self.is_wanted() {
+            self.shared.moves.set_target(self.key, None);
+        }
+        self.shared.end_switch(self.key);
+        self.target.announce_arrival(self.key);
+        closing.wait().await;
+        Ok(true)
+    }
+
+    async fn remove_original(&self, left: MoveEntry) -> Result<(), End> {
+        let removal = async {
+            self.source.delete_departed(self.key).await?;
+            self.source.remove_entry(left).await
+        };
+        // No log of the partition may come to the source while the entry is there.
+        removal.await.unwrap_or_else(|error| self.source.fail(&error.into()));
+        Ok(())
+    }
+}

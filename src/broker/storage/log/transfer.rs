@@ -1,0 +1,352 @@
+//! Copies a log to another directory while it is in use (`ringlog_log::dirs` has the steps of a move).
+//!
+//! The copy has the same segments with the same bytes, all in their files, and gets the original's checkpoint. So it keeps
+//! the producers and leader epochs that its remaining batches don't show. Each round brings it up to a snapshot of the
+//! original. A segment that was deleted, truncated or rewritten meanwhile is a new segment, so nothing has to wait for a move.
+
+use super::checkpoint::CheckpointJob;
+use super::reader::SegmentReader;
+use super::scanner::SegmentScanner;
+use super::segment::write_header;
+use super::{PartitionLog, StorageError};
+use crate::files::{read_whole, remove_if_exists, write_at, write_whole};
+use crate::journal::Journal;
+use crate::source::SegmentSource;
+use crate::status::Work;
+use bytes::Bytes;
+use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
+use ringlog_base::memory::WorkMemory;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::{File, Files, IoError, World, resize_work_memory};
+use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, SegmentInfo};
+use ringlog_log::damage::loss_file_name;
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::layout::{Layout, OffsetPosition, PAGE_BYTES, PageId};
+use ringlog_log::producers::ProducerStates;
+use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
+use ringlog_wire::batch::BatchMeta;
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+const START: u64 = SEGMENT_HEADER_BYTES as u64;
+/// The size of a read and of a write. Commits on both disks wait for them.
+const STEP_BYTES: usize = 512 << 10;
+
+/// What a log gets between its last snapshot and its replacement by the copy. The log itself takes it too, for its readers.
+#[derive(Debug, Default)]
+pub(crate) struct Departure {
+    start: Option<Offset>,
+    /// Whole batches, with their offsets.
+    batches: Vec<Bytes>,
+}
+
+impl Departure {
+    pub(super) fn keep(&mut self, batches: Bytes) {
+        self.batches.push(batches);
+    }
+
+    pub(super) fn start_at(&mut self, offset: Offset) {
+        self.start = Some(offset);
+    }
+}
+
+/// The durable part of a segment.
+struct Original {
+    header: SegmentHeader,
+    info: SegmentInfo,
+    reader: SegmentReader,
+    source: SegmentSource,
+}
+
+/// The durable part of a log.
+pub(crate) struct Snapshot {
+    segments: Vec<Original>,
+    /// The small files beside the checkpoint: records of losses, and the note of a cut.
+    notes: Vec<PathBuf>,
+    files: Files,
+}
+
+impl PartitionLog {
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let original = |segment: &super::Segment| {
+            let info = segment.stored()?.info;
+            let SegmentInfo { next_offset, end, largest_timestamp, .. } = info;
+            let compacted = segment.compacted.map(|read_end| CompactionSummary {
+                next_offset,
+                read_end,
+                end,
+                largest_timestamp,
+            });
+            let (reader, source) = (SegmentReader::of(segment, self), segment.source(&self.journal));
+            Some(Original { header: SegmentHeader { compacted, ..segment.header() }, info, reader, source })
+        };
+        let losses = self.lost.iter().map(|offsets| self.dir.join(loss_file_name(offsets)));
+        let notes = losses.chain(self.cut_epoch.map(|epoch| self.cut_note(epoch))).collect();
+        Snapshot {
+            segments: self.segments.iter().map_while(original).collect(),
+            notes,
+            files: self.journal.files.clone(),
+        }
+    }
+
+    /// Whether the segment with this layout is still a part of the log.
+    pub(crate) fn has_segment(&self, layout: &Rc<RefCell<Layout>>) -> bool {
+        self.segment_with(layout).is_some()
+    }
+
+    pub(crate) fn is_departing(&self) -> bool {
+        self.departure.is_some()
+    }
+
+    /// Whether no other work is changing the segments, or is about to.
+    pub(crate) fn may_depart(&self) -> bool {
+        // A follower's start offset may have passed its durable batches, and the checkpoint would then end inside the others.
+        let changes = [Work::Compaction, Work::Repair, Work::Truncation, Work::Checkpoint];
+        !changes.into_iter().any(|work| self.status.has(work))
+            && self.damage().is_none()
+            && self.log_start <= self.durable
+    }
+
+    /// Begins the last step of a move. Returns the state that the copy has to reach.
+    pub(crate) fn begin_departure(
+        &mut self,
+        producers: &ProducerStates,
+        epochs: &EpochCache,
+        high_watermark: Offset,
+    ) -> (Snapshot, Checkpoint) {
+        let mut departure = Departure::default();
+        // Batches stay in memory until they are durable, so a log can also leave a full disk.
+        for segment in self.segments.iter().filter(|it| !it.is_durable()) {
+            let mut rope = super::Rope::at(segment.durable.end);
+            self.journal.extend_from_memory(&segment.layout(), &mut rope, segment.end);
+            assert!(rope.end() >= segment.end, "batches that aren't durable are in memory");
+            departure.keep(rope.slices(segment.durable.end, segment.end).concat().into());
+        }
+
+        self.departure = Some(Box::new(departure));
+        (self.snapshot(), self.checkpoint(producers, epochs, high_watermark))
+    }
+
+    pub(crate) fn end_departure(&mut self) -> Option<Box<Departure>> {
+        self.departure.take()
+    }
+
+    /// Gives a copy that was just opened what its original has got since the last snapshot.
+    pub(crate) fn succeed(&mut self, original: &mut PartitionLog, now_ms: i64) {
+        let Departure { start, batches } = *original.departure.take().expect("the original is departing");
+        start.into_iter().for_each(|at| self.start_at(at, now_ms));
+        for mut rest in batches {
+            while let Some(meta) = BatchMeta::read(&rest) {
+                self.append_copy(&rest.split_to(meta.bytes), &meta, now_ms);
+            }
+        }
+        self.set_log_start(original.log_start);
+        self.conf = original.conf.clone();
+    }
+}
+
+/// Why a round has ended early.
+#[derive(Debug)]
+pub(crate) enum CopyError {
+    /// The original can't be read. That is no damage if its segment has left the log meanwhile.
+    Source(StorageError, Rc<RefCell<Layout>>),
+    Target(StorageError),
+    Interrupted,
+}
+
+impl From<IoError> for CopyError {
+    fn from(error: IoError) -> Self {
+        CopyError::Target(error.into())
+    }
+}
+
+struct CopiedSegment {
+    /// Identifies the original.
+    origin: Rc<RefCell<Layout>>,
+    name: SegmentName,
+    layout: Layout,
+    /// Where the next batch begins.
+    place: OffsetPosition,
+    /// The bytes from a block boundary up to `place`. The file may lack them.
+    unwritten: Vec<u8>,
+    is_flushed: bool,
+}
+
+/// The copy of a log. Nothing reads it before `finish`.
+pub(crate) struct LogCopy {
+    journal: Rc<Journal>,
+    dir: PathBuf,
+    key: TopicPartition,
+    /// In the order of their offsets.
+    segments: Vec<CopiedSegment>,
+}
+
+impl LogCopy {
+    /// `dir` is an empty folder on the disk of `journal`.
+    pub(crate) fn new(journal: &Rc<Journal>, dir: PathBuf, key: TopicPartition) -> Self {
+        LogCopy { journal: journal.clone(), dir, key, segments: Vec::new() }
+    }
+
+    /// The size of the batches so far, and the offset after them.
+    pub(crate) fn progress(&self) -> (u64, Offset) {
+        let bytes = self.segments.iter().map(|it| it.place.1 - START).sum();
+        (bytes, self.segments.last().map_or(0, |last| last.place.0))
+    }
+
+    fn position_of(&self, original: &Original) -> Result<usize, usize> {
+        let at =
+            self.segments.binary_search_by_key(&original.header.base_offset, |it| it.name.base_offset)?;
+        if Rc::ptr_eq(&self.segments[at].origin, original.reader.layout()) { Ok(at) } else { Err(at) }
+    }
+
+    /// The bytes that the next round would copy.
+    pub(crate) fn lag_bytes(&self, snapshot: &Snapshot) -> u64 {
+        let copied = |it: &Original| self.position_of(it).map_or(START, |at| self.segments[at].place.1);
+        snapshot.segments.iter().map(|it| it.info.end.saturating_sub(copied(it))).sum()
+    }
+
+    /// Makes the copy's segments equal to the snapshot's, durably. `pace` gets the bytes of each step and the offset after
+    /// them, and returns whether to go on.
+    pub(crate) async fn catch_up(
+        &mut self,
+        snapshot: Snapshot,
+        (world, memory): (&World, &mut WorkMemory),
+        pace: &impl AsyncFn(usize, Offset) -> bool,
+    ) -> Result<(), CopyError> {
+        let files = self.journal.files.clone();
+        let kept: Vec<usize> = snapshot.segments.iter().filter_map(|it| self.position_of(it).ok()).collect();
+        for at in (0..self.segments.len()).rev().filter(|at| kept.binary_search(at).is_err()) {
+            let name = self.segments.remove(at).name;
+            for name in [name.file_name(), SegmentName::index_file_name(name.base_offset)] {
+                remove_if_exists(&files, &self.dir.join(name)).await?;
+            }
+        }
+        for original in snapshot.segments {
+            let at = match self.position_of(&original) {
+                Ok(at) => at,
+                Err(at) => {
+                    self.segments.insert(at, CopiedSegment::create(&files, &self.dir, &original).await?);
+                    at
+                }
+            };
+            let copy = &mut self.segments[at];
+            if copy.place.1 < original.info.end || !copy.is_flushed {
+                let file = files.open(&self.dir.join(copy.name.file_name())).await?;
+                copy.extend((&files, &file), &original, (world, memory), pace).await?;
+                file.sync().await?;
+                copy.write_pages(&self.journal, &self.dir, self.key).await?;
+                copy.is_flushed = true;
+            }
+        }
+        for path in snapshot.notes {
+            // An operator may have removed the record of a loss.
+            let content = async { read_whole(&snapshot.files.open(&path).await?).await }.await;
+            let Some(name) = path.file_name().filter(|_| !matches!(content, Err(IoError::NotFound(_))))
+            else {
+                continue;
+            };
+            write_whole(&files, &self.dir.join(name), &content.unwrap_or_default()).await?.sync().await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the copy a log of its own, durably. `checkpoint` is the original's, as of the last round's snapshot.
+    pub(crate) async fn finish(&self, mut checkpoint: Checkpoint) -> Result<(), StorageError> {
+        assert_eq!(checkpoint.segments.len(), self.segments.len(), "the copy has caught up");
+        for (stored, copy) in checkpoint.segments.iter_mut().zip(&self.segments) {
+            assert_eq!(stored.info.end, copy.place.1, "the copy has caught up");
+            stored.layout = copy.layout.stored(stored.info.end);
+        }
+        // The journal may have pieces of an earlier log of the partition.
+        checkpoint.generation = self.journal.lanes.generation_after(Default::default());
+        checkpoint.covered = self.journal.lanes.settled();
+        self.journal.files.create(&self.dir.join(CHECKPOINTED_FILE_NAME)).await?;
+        CheckpointJob::of(&self.dir, self.key, &checkpoint).run(&self.journal.files).await
+    }
+}
+
+impl CopiedSegment {
+    async fn create(files: &Files, dir: &std::path::Path, original: &Original) -> Result<Self, IoError> {
+        let SegmentHeader { base_offset, compacted, .. } = original.header;
+        let name = SegmentName { base_offset, next_offset: compacted.map(|it| it.next_offset) };
+        write_header(files, &files.create(&dir.join(name.file_name())).await?, &original.header).await?;
+        let (origin, layout) = (original.reader.layout().clone(), Layout::new(base_offset));
+        Ok(CopiedSegment {
+            origin,
+            name,
+            layout,
+            place: (base_offset, START),
+            unwritten: Vec::new(),
+            is_flushed: false,
+        })
+    }
+
+    /// Verifies and writes the batches that the copy lacks.
+    async fn extend(
+        &mut self,
+        (files, file): (&Files, &File),
+        Original { reader, source, info, .. }: &Original,
+        (world, memory): (&World, &mut WorkMemory),
+        pace: &impl AsyncFn(usize, Offset) -> bool,
+    ) -> Result<(), CopyError> {
+        let unreadable = |error| CopyError::Source(error, reader.layout().clone());
+        let mut scanner =
+            SegmentScanner::new(Rc::new(source.clone()), self.place, info.end, reader.expected())
+                .with_step(STEP_BYTES);
+        let mut unpaced = 0;
+        self.is_flushed = false;
+        while !scanner.is_at_end() {
+            resize_work_memory(world, memory, scanner.next_bytes().await.map_err(unreadable)?).await;
+            let next = scanner.next().await.map_err(unreadable)?;
+            let (meta, batch) = next.map_err(|_| unreadable(reader.corrupt(self.place.1)))?;
+            // A segment that compaction wrote has no stored index.
+            if self.name.next_offset.is_none() {
+                self.layout.extend_in_file(scanner.place().1);
+                self.layout.note_batch(&meta, self.place.1);
+            }
+            self.unwritten.extend_from_slice(&batch);
+            (self.place, unpaced) = (scanner.place(), unpaced + batch.len());
+            if unpaced >= STEP_BYTES {
+                self.write(files, file).await?;
+                memory.release();
+                if !pace(std::mem::take(&mut unpaced), self.place.0).await {
+                    return Err(CopyError::Interrupted);
+                }
+            }
+        }
+        self.write(files, file).await?;
+        memory.release();
+        if pace(unpaced, self.place.0).await { Ok(()) } else { Err(CopyError::Interrupted) }
+    }
+
+    /// Writes the batches so far. The last block is written again with the next batches.
+    async fn write(&mut self, files: &Files, file: &File) -> Result<(), IoError> {
+        let len = self.unwritten.len();
+        write_at(files, file, self.place.1 - len as u64, &self.unwritten).await?;
+        self.unwritten = self.unwritten[len - len % BLOCK_BYTES..].to_vec();
+        Ok(())
+    }
+
+    /// Moves the entries of the index to its file, if they are too many for the checkpoint.
+    async fn write_pages(
+        &mut self,
+        journal: &Journal,
+        dir: &std::path::Path,
+        key: TopicPartition,
+    ) -> Result<(), IoError> {
+        let (files, first, base_offset) = (&journal.files, self.layout.pages(), self.name.base_offset);
+        let id = PageId { partition: key, base_offset, number: 0 };
+        let mut stored = self.layout.stored(self.place.1);
+        let pages = stored.page_out(id, self.place.1, journal.limits().inline_entries());
+        if pages.is_empty() {
+            return Ok(());
+        }
+        let path = dir.join(SegmentName::index_file_name(base_offset));
+        let file = if first == 0 { files.create(&path).await? } else { files.open(&path).await? };
+        write_at(files, &file, u64::from(first) * PAGE_BYTES as u64, &pages).await?;
+        self.layout.note_paged(stored.pages, stored.paged_end);
+        self.layout.forget(true, |_| false);
+        file.sync().await
+    }
+}

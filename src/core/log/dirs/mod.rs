@@ -1,0 +1,15 @@
+//! The decisions about a broker's several log directories (`docs/adr/0067-log-directories.md`).
+//!
+//! | file | decides |
+//! |---|---|
+//! | `roster` | which of the configured paths have this node's directories, and which are new or offline |
+//! | `homes` | which directory has each log after a restart, whatever step a move had reached |
+//! | `placement` | which directory gets a new log |
+
+mod homes;
+mod placement;
+mod roster;
+
+pub use homes::{DirListing, Leftover, MOVES_DIR_NAME, MoveEntry, MoveStage, Resolution, resolve};
+pub use placement::{Candidate, choose_dir};
+pub use roster::{Admission, Found, Membership, admit};

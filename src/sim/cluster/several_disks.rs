@@ -1,0 +1,297 @@
+//! Three brokers with three disks each. One disk at a time fails, hangs, fills or is missing, and takes only its own replicas.
+
+use super::producer::Producer;
+use super::{Cluster, ClusterLayout, FaultPlan, health, invariants, run_scenario};
+use crate::broker::{ProcessEnd, SimNode};
+use crate::disk::DiskFault;
+use crate::history::PartitionHistory;
+use crate::mounts::{Volume, mount_point};
+use crate::moves::{begin_move, locate, wait_for_moves};
+use crate::workload::{SimPartition, topic_name};
+use ringlog_base::{NodeId, SortedSet, TopicPartition};
+use ringlog_cluster::PartitionEntry;
+use ringlog_seeds::Seeds;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const LAYOUT: ClusterLayout =
+    ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
+const PARTITIONS: i32 = 6;
+const DISKS: usize = 3;
+
+struct Scene {
+    cluster: Rc<Cluster>,
+    /// The broker whose disk has the fault, and that disk's mount point.
+    node: Rc<SimNode>,
+    index: usize,
+    /// The logs that the disk had before its fault.
+    on_disk: SortedSet<TopicPartition>,
+    /// The checks at the end use lower IDs.
+    producer_id: Cell<u32>,
+}
+
+fn run(seeds: Seeds, layout: ClusterLayout, scenario: impl AsyncFn(&Scene)) {
+    seeds.run(|seed| {
+        run_scenario(seed, layout, async |cluster| {
+            cluster.nodes.iter().for_each(|node| node.add_disks(DISKS as u64 - 1));
+            cluster.nodes.iter().for_each(SimNode::launch);
+            cluster.create_topic(0, PARTITIONS).await;
+            cluster
+                .histories
+                .borrow_mut()
+                .extend((0..PARTITIONS).map(|index| ((0, index), PartitionHistory::default())));
+            health::wait_until_healthy(&cluster).await;
+            cluster.exec.spawn(super::CLIENTS, invariants::check_until_end(cluster.clone()));
+            let (node, index) =
+                (cluster.nodes[seed as usize % 3].clone(), cluster.exec.below(DISKS as u64) as usize);
+            let on_disk = node.disks()[index].partitions();
+            assert!(
+                (1..PARTITIONS as usize).contains(&on_disk.len()),
+                "the replicas are spread over the disks"
+            );
+            let scene = Scene { cluster, node, index, on_disk, producer_id: Cell::new(10_000) };
+            scene.write_all().await;
+            scenario(&scene).await;
+            health::wait_until_healthy(&scene.cluster).await;
+            scene.write_all().await;
+            scene.cluster.ending.set(true);
+            scene.check_copies().await;
+        });
+    });
+}
+
+impl Scene {
+    async fn write(&self, place: SimPartition) {
+        self.producer_id.update(|id| id + 1);
+        Producer::new(self.cluster.clone(), self.producer_id.get(), place).send_one().await;
+    }
+
+    /// Writes to all partitions at once. Returns the longest time that a write has taken.
+    async fn write_all(&self) -> Duration {
+        let begun = self.cluster.exec.now();
+        ringlog_base::join_all((0..PARTITIONS).map(|index| self.write((0, index)))).await;
+        self.cluster.exec.now() - begun
+    }
+
+    /// The metadata of the partitions, as another broker has it.
+    fn entries(&self) -> Vec<(TopicPartition, PartitionEntry)> {
+        let other = self.others().next().expect("there are three");
+        other.replicas().into_iter().filter_map(|it| Some((it.partition, it.entry?))).collect()
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Rc<SimNode>> {
+        self.cluster.nodes.iter().filter(|it| it.id() != self.node.id())
+    }
+
+    fn out_of_sync(&self) -> SortedSet<TopicPartition> {
+        self.entries()
+            .into_iter()
+            .filter(|(_, it)| !it.isr.contains(&NodeId(self.node.id())))
+            .map(|it| it.0)
+            .collect()
+    }
+
+    /// Writes until exactly the disk's replicas have left the ISR. No write may take longer than `wait_max`.
+    async fn write_until_isolated(&self, wait_max: Duration) {
+        let is_isolated = async || {
+            let wait = self.write_all().await;
+            assert!(wait < wait_max, "a producer has waited for {wait:?}");
+            self.out_of_sync() == self.on_disk
+        };
+        health::wait_until(&self.cluster, "exactly the replicas of the disk are out of sync", is_isolated)
+            .await;
+    }
+
+    async fn restart_with(&self, how: ProcessEnd, change: impl FnOnce(&mut Vec<Option<Rc<Volume>>>)) {
+        self.node.end(how).await;
+        change(&mut self.node.volumes.borrow_mut());
+        self.node.launch();
+        health::wait_until(&self.cluster, "the broker serves", async || self.node.first_shard().is_some())
+            .await;
+    }
+
+    fn any_end(&self) -> ProcessEnd {
+        [ProcessEnd::Stop, ProcessEnd::Kill, ProcessEnd::PowerCut][self.cluster.exec.below(3) as usize]
+    }
+
+    /// Checks that the broker has every acknowledged record, and each log once.
+    async fn check_copies(&self) {
+        health::check_histories(&self.cluster).await;
+        // A follower serves only the records that it knows to be committed.
+        health::wait_until_healthy(&self.cluster).await;
+        wait_for_moves(&self.cluster.exec, &self.node).await;
+        assert_eq!(self.node.logs().len(), self.node.replicas().len());
+        health::check_own_copies(&self.cluster, &self.node).await;
+    }
+}
+
+#[test]
+fn a_failed_disk_takes_only_its_replicas_and_a_new_one_is_filled() {
+    run(Seeds::new(1, 12), LAYOUT, async |scene| {
+        scene.node.disks()[scene.index].inject_fault(scene.cluster.exec.below(10), DiskFault::Fails);
+        scene.write_until_isolated(Duration::from_secs(6)).await;
+        let new = Volume::new(&scene.cluster.exec, true);
+        scene.restart_with(ProcessEnd::Kill, |volumes| volumes[scene.index] = Some(new)).await;
+    });
+}
+
+#[test]
+fn a_hung_disk_takes_only_its_replicas_until_it_works_again() {
+    run(Seeds::new(1, 12), LAYOUT, async |scene| {
+        let disk = scene.node.disks().swap_remove(scene.index);
+        disk.inject_fault(0, DiskFault::Stalls);
+        scene.write_until_isolated(Duration::from_secs(6)).await;
+        // The metadata goes on, and new replicas avoid the disk.
+        scene.cluster.create_topic(1, 3).await;
+        let old = scene.on_disk.first().expect("the disk has a log").topic;
+        let are_open =
+            async || scene.node.replicas().iter().filter(|it| it.partition.topic != old).count() == 3;
+        health::wait_until(&scene.cluster, "the new replicas are open", are_open).await;
+        assert_eq!(disk.partitions(), scene.on_disk);
+        disk.clear_fault();
+    });
+}
+
+#[test]
+fn a_full_disk_takes_only_its_replicas_and_can_be_drained() {
+    run(Seeds::new(1, 8), LAYOUT, async |scene| {
+        let (exec, disk) = (&scene.cluster.exec, scene.node.disks().swap_remove(scene.index));
+        disk.leave_free(Some(0));
+        exec.sleep(Duration::from_millis(1100)).await;
+        while scene.out_of_sync().is_empty() {
+            assert!(scene.write_all().await < Duration::from_secs(6));
+        }
+        scene.write_until_isolated(Duration::from_secs(6)).await;
+        scene.restart_with(scene.any_end(), |_| {}).await;
+        let logs = locate(exec, &scene.node).await.expect("the broker serves");
+        for log in logs.iter().filter(|it| it.dir == mount_point(scene.index)) {
+            assert_eq!(
+                begin_move(exec, &scene.node, &log.place, &mount_point((scene.index + 1) % DISKS)).await,
+                Some(0)
+            );
+        }
+    });
+}
+
+#[test]
+fn an_empty_mount_point_stays_offline_until_its_disk_returns() {
+    run(Seeds::new(1, 12), LAYOUT, async |scene| {
+        let mut away = None;
+        scene.restart_with(scene.any_end(), |volumes| away = volumes[scene.index].take()).await;
+        scene.write_until_isolated(Duration::from_secs(10)).await;
+        assert!(scene.node.log_dirs().is_any_offline() && scene.node.logs().is_disjoint(&scene.on_disk));
+        // The disk returns at the mount point of another.
+        scene
+            .restart_with(scene.any_end(), |volumes| {
+                volumes[scene.index] = away;
+                volumes.swap(scene.index, (scene.index + 1) % DISKS);
+            })
+            .await;
+    });
+}
+
+#[test]
+fn a_disk_that_returns_after_its_replicas_were_copied_again_has_no_say() {
+    run(Seeds::new(1, 12), LAYOUT, async |scene| {
+        let mut away = None;
+        scene.restart_with(scene.any_end(), |volumes| away = volumes.remove(scene.index)).await;
+        health::wait_until_healthy(&scene.cluster).await;
+        scene.write_all().await;
+        scene.restart_with(scene.any_end(), |volumes| volumes.insert(0, away)).await;
+    });
+}
+
+/// Apache Kafka lets the broker lead with empty logs, and the other replicas then delete their records.
+#[test]
+fn the_last_replica_in_sync_does_not_lead_without_its_disk() {
+    run(Seeds::new(1, 12), ClusterLayout { min_isr: 1, coordinators: 1, ..LAYOUT }, async |scene| {
+        let (exec, me) = (&scene.cluster.exec, NodeId(scene.node.id()));
+        let others: Vec<_> = scene.others().filter(|it| it.id() <= LAYOUT.brokers).collect();
+        for other in &others {
+            other.end(ProcessEnd::Stop).await;
+        }
+        scene.write_all().await;
+        let mut away = None;
+        scene.restart_with(scene.any_end(), |volumes| away = volumes.remove(scene.index)).await;
+        others.iter().for_each(|other| other.launch());
+        exec.sleep(Duration::from_secs(20)).await;
+        for (key, entry) in scene.entries() {
+            assert_eq!(entry.has_leader(), !scene.on_disk.contains(&key), "{key}: {entry:?}");
+            assert_eq!(entry.offline.contains(&me), scene.on_disk.contains(&key), "{key}: {entry:?}");
+        }
+        scene.restart_with(scene.any_end(), |volumes| volumes.push(away)).await;
+    });
+}
+
+#[test]
+fn a_single_voter_keeps_the_metadata_without_any_one_disk() {
+    Seeds::new(3, 18).run(|seed| {
+        run_scenario(seed, ClusterLayout { brokers: 1, factor: 1, min_isr: 1, ..LAYOUT }, async |cluster| {
+            let (node, index) = (&cluster.nodes[0], seed as usize % DISKS);
+            node.add_disks(DISKS as u64 - 1);
+            node.start().await;
+            cluster.create_topic(0, 1).await;
+            // One disk misses a change, and is back when another one is gone.
+            node.disks()[(index + 1) % DISKS].inject_fault(0, DiskFault::Fails);
+            cluster.create_topic(1, 1).await;
+            node.end_now(ProcessEnd::PowerCut);
+            node.volumes.borrow_mut()[index] = None;
+            node.start().await;
+            let client = super::router::Router::new(cluster.clone()).any().expect("the broker serves");
+            for topic in [0, 1] {
+                assert!(
+                    super::router::describe(&client, topic).await.is_some(),
+                    "{} is gone",
+                    topic_name(topic)
+                );
+            }
+        });
+    });
+}
+
+#[test]
+fn a_disk_fails_during_a_move() {
+    run(Seeds::new(1, 60), LAYOUT, async |scene| {
+        let (exec, node) = (&scene.cluster.exec, &scene.node);
+        let logs = locate(exec, node).await.expect("the broker serves");
+        let log = logs.iter().find(|it| it.dir == mount_point(scene.index)).expect("the disk has a log");
+        let to = (scene.index + 1) % DISKS;
+        let failing = if exec.chance(50) { scene.index } else { to };
+        node.disks()[failing].inject_fault(exec.below(25), DiskFault::Fails);
+        begin_move(exec, node, &log.place, &mount_point(to)).await;
+        for _ in 0..5 {
+            scene.write_all().await;
+        }
+        let new = exec.chance(50).then(|| Volume::new(exec, true));
+        scene
+            .restart_with(ProcessEnd::PowerCut, |volumes| volumes[failing] = new.or(volumes[failing].take()))
+            .await;
+    });
+}
+
+#[test]
+fn a_disk_that_was_late_has_the_metadata_and_the_marks_when_the_other_one_is_lost() {
+    Seeds::new(2, 12).run(|seed| {
+        run_scenario(seed, ClusterLayout { brokers: 1, factor: 1, min_isr: 1, ..LAYOUT }, async |cluster| {
+            let (exec, node, late) = (&cluster.exec, &cluster.nodes[0], seed as usize % 2);
+            node.add_disks(1);
+            node.start().await;
+            cluster.create_topic(0, 2).await;
+            node.disks()[late].inject_fault(0, DiskFault::Stalls);
+            for topic in 1..4 {
+                cluster.create_topic(topic, 2).await;
+            }
+            exec.sleep(Duration::from_secs(10)).await;
+            node.clear_disk_fault();
+            exec.sleep(Duration::from_millis(500)).await;
+            let lost = node.disks()[1 - late].partitions();
+            node.end_now(ProcessEnd::PowerCut);
+            node.volumes.borrow_mut()[1 - late] = None;
+            node.start().await;
+            let client = super::router::Router::new(cluster.clone()).any().expect("the broker serves");
+            assert!(super::router::describe(&client, 3).await.is_some(), "the last topic is gone");
+            assert!(node.logs().is_disjoint(&lost), "a log of the missing disk was created anew");
+        });
+    });
+}
