@@ -57,8 +57,8 @@ fn a_member_of_a_cluster_keeps_its_place() {
         ]
     );
     let missing = section(&imported, "Left out, and it may matter");
-    assert_eq!(missing.len(), 2, "{missing:?}");
-    assert!(missing[0].contains("/disk2/kafka") && missing[1].starts_with("unclean.leader.election.enable"));
+    assert_eq!(missing.len(), 1, "{missing:?}");
+    assert!(missing[0].starts_with("unclean.leader.election.enable"));
     let open = section(&imported, "To do");
     assert_eq!(open.len(), 2, "{open:?}");
     assert!(open[0].starts_with("peer.secret.file") && open[1].starts_with("cluster.id: must be set"));
@@ -111,16 +111,19 @@ fn a_file_with_a_secret_is_to_be_made_private() {
 fn the_data_is_never_in_a_folder_of_kafka() {
     for (text, data_dir) in [
         ("log.dirs=/data/", Some("/data-ringlog")),
+        ("log.dirs=/data/,/data2", Some("/data-ringlog,/data2-ringlog")),
         ("log.dirs=/disk/kafka,/disk", None),
         ("log.dir=/\n", None),
         ("log.dirs=/disk/kafka\nmetadata.log.dir=/disk", None),
         ("log.dirs=,", None),
     ] {
         let imported = import(text);
-        let found = imported.config.lines().find_map(|line| line.strip_prefix("data.dir = "));
+        let found = imported
+            .config
+            .lines()
+            .find_map(|line| line.strip_prefix("data.dir = ").or(line.strip_prefix("log.dirs = ")));
         assert_eq!(found, data_dir.map(|dir| format!("\"{dir}\"")).as_deref(), "{text}");
-        let is_open =
-            section(&imported, "To do").iter().any(|line| line.starts_with("data.dir: name a folder"));
+        let is_open = section(&imported, "To do").iter().any(|line| line.contains(": name a folder"));
         assert_eq!(is_open, data_dir.is_none() && !text.ends_with(','), "{text}");
     }
 }
