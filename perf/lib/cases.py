@@ -189,8 +189,8 @@ def lives():
     ]
 
 
-def batched(kib, partitions, command="produce"):
-    return (f"{command} --partitions {partitions} --producers 4 --in-flight 5 --size 1KiB --batch {kib}KiB "
+def batched(kib, partitions, command="produce", producers=4):
+    return (f"{command} --partitions {partitions} --producers {producers} --in-flight 5 --size 1KiB --batch {kib}KiB "
             f"--partitions-per-request {REQUEST_KIB // kib}")
 
 

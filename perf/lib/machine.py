@@ -23,13 +23,12 @@ def run(*words):
     return done.stdout.strip()
 
 
-def limit_v1(number, stack):
+def limit_v1(number, bytes_s, stack):
     """The limits of version 1 bind only the group that has them. The broker is in the group of this program, and the
     kernel's own threads, which write the file system's journal, are in the root."""
     lines = pathlib.Path("/proc/self/cgroup").read_text().splitlines()
     own = next(line.split(":", 2)[2] for line in lines if "blkio" in line.split(":")[1].split(","))
-    limits = {"read_bps": VOLUME_BYTES_S, "write_bps": VOLUME_BYTES_S, "read_iops": VOLUME_OPERATIONS_S,
-              "write_iops": VOLUME_OPERATIONS_S}
+    limits = {"read_bps": bytes_s, "write_bps": bytes_s, "read_iops": VOLUME_OPERATIONS_S, "write_iops": VOLUME_OPERATIONS_S}
     for group in {CGROUPS / "blkio", CGROUPS / "blkio" / own.lstrip("/")}:
         for name, limit in limits.items():
             if (file := group / f"blkio.throttle.{name}_device").exists():
@@ -37,10 +36,9 @@ def limit_v1(number, stack):
                 stack.callback(file.write_text, f"{number} 0")
 
 
-def limit_v2(number, group, stack):
+def limit_v2(number, bytes_s, group, stack):
     limits = group / "io.max"
-    limits.write_text(f"{number} rbps={VOLUME_BYTES_S} wbps={VOLUME_BYTES_S} "
-                      f"riops={VOLUME_OPERATIONS_S} wiops={VOLUME_OPERATIONS_S}")
+    limits.write_text(f"{number} rbps={bytes_s} wbps={bytes_s} riops={VOLUME_OPERATIONS_S} wiops={VOLUME_OPERATIONS_S}")
     stack.callback(limits.write_text, f"{number} rbps=max wbps=max riops=max wiops=max")
 
 
@@ -64,19 +62,21 @@ class Volume:
             # The root of version 2 can't have limits, so the brokers get a group.
             (CGROUPS / "cgroup.subtree_control").write_text("+io")
             self.group = CGROUPS / f"ringlog-perf-{os.getpid()}"
-            self.group.mkdir()
-            stack.callback(self.group.rmdir)
+            # Several volumes share it.
+            if not self.group.exists():
+                self.group.mkdir()
+                stack.callback(self.group.rmdir)
             self.prefix = ("sh", "-c", 'echo $$ > "$0" && exec "$@"', self.group / "cgroup.procs")
 
     @contextlib.contextmanager
-    def limited(self):
+    def limited(self, bytes_s=VOLUME_BYTES_S):
         """The limits only hold during a run. In a warm-up they would hide that a broker still gets faster."""
         number = pathlib.Path(f"/sys/block/{self.device}/dev").read_text().strip()
         with contextlib.ExitStack() as stack:
             if self.group:
-                limit_v2(number, self.group, stack)
+                limit_v2(number, bytes_s, self.group, stack)
             else:
-                limit_v1(number, stack)
+                limit_v1(number, bytes_s, stack)
             limit_dirty_pages(number, stack)
             yield
 
