@@ -10,6 +10,7 @@ mod commands;
 mod compaction;
 mod console;
 mod copies;
+mod disks;
 mod for_tests;
 mod large_requests;
 mod mirrors;

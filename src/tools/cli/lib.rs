@@ -73,7 +73,7 @@ pub fn run(cli: &Cli) -> u8 {
         Command::Slow(flags) => pages::print_broker_page(&flags.pages, "/slow"),
         Command::Metrics(flags) => pages::print_broker_page(&flags.pages, "/metrics"),
         Command::Log { command } => {
-            sources::data_dir(command.local()).and_then(|(dir, _)| ringlog_commands::log::run(command, &dir))
+            sources::log_dirs(command.local()).and_then(|dirs| ringlog_commands::log::run(command, &dirs))
         }
         Command::Context { command } => ringlog_commands::context::run(command),
         Command::Group { command: GroupCommand::Any(command) } => {
@@ -115,6 +115,13 @@ pub fn run(cli: &Cli) -> u8 {
 /// Starts a node and runs it until it is asked to stop.
 fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     let mut layers = sources::layers(flags);
+    if sources::has_replaced_log_dirs(&layers) {
+        // The other directories would count as removed, and all their replicas would be copied again.
+        return Err(vec![
+            "--data-dir would replace all directories of log.dirs; leave it out, or change log.dirs"
+                .to_owned(),
+        ]);
+    }
     let recent = RecentLog::default();
     let log = ProcessLog::begin(&layers, recent.clone());
     let _temporary = temporary::TemporaryDir::begin(&mut layers).map_err(|problem| vec![problem])?;

@@ -103,15 +103,29 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
 
 /// The data directory that a broker would use with these flags, and whether a flag or a variable names it.
 pub(super) fn data_dir(flags: &DataDirFlags) -> Result<(PathBuf, bool), Vec<String>> {
+    dir_layers(flags).map(|(layers, is_named)| (main_dir(&layers).into(), is_named))
+}
+
+/// Like `data_dir`, but all entries of `log.dirs`.
+pub(super) fn log_dirs(flags: &DataDirFlags) -> Result<Vec<PathBuf>, Vec<String>> {
+    Ok(dir_layers(flags)?.0.log_dirs().into_iter().map(PathBuf::from).collect())
+}
+
+fn dir_layers(flags: &DataDirFlags) -> Result<(ConfigLayers, bool), Vec<String>> {
     let DataDirFlags { data_dir, config } = flags.clone();
     let has_config = config.is_some();
     let layers = layers(&ConfigFlags { config, data_dir, ..ConfigFlags::default() });
     let is_default = ["data.dir", "log.dirs"].iter().all(|key| layers.value(key).1 == ValueSource::Default);
-    let dir = main_dir(&layers);
+
     if has_config && is_default && !layers.problems().is_empty() {
         return Err(layers.problems().to_vec());
     }
-    Ok((dir.into(), has_config || !is_default))
+    Ok((layers, has_config || !is_default))
+}
+
+/// Whether `--data-dir` has taken the place of a configured `log.dirs`.
+pub(super) fn has_replaced_log_dirs(layers: &ConfigLayers) -> bool {
+    matches!(layers.value("log.dirs").1, ValueSource::Flag(flag) if flag == "--data-dir")
 }
 
 /// The directory in which a broker has its socket and looks for new users: the first one that it can use.

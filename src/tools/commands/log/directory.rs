@@ -1,10 +1,11 @@
-//! The data directory of a stopped broker.
+//! The data directory of a stopped broker, or its several log directories.
 
 use super::journal::Journal;
 use super::partition::{Each, LogFacts, LogReader};
 use bytes::Bytes;
 use ringlog_base::{NodeId, Offset, Order, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
+use ringlog_log::dirs::{MOVES_DIR_NAME, MoveEntry, MoveStage};
 use ringlog_quorum::{LogContent, read_copies};
 use ringlog_wire::{DecodeError, Reader};
 use std::fs::{File, TryLockError};
@@ -14,6 +15,8 @@ use std::{fmt, io};
 const IDENTITY_FILES: [&str; 2] = ["ringlog.toml", "ringlog.toml.copy"];
 /// The `format` in the identity files that this command can read.
 const FORMAT: i64 = 3;
+/// Only a node that has had several log directories has this file.
+const MEMBERSHIP_FILE: &str = "directories";
 const METADATA_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
 
 /// A log, and the name of its topic.
@@ -22,6 +25,8 @@ pub(super) struct NamedLog {
     /// The topic's ID if its name is unknown.
     pub(super) topic: String,
     pub(super) key: TopicPartition,
+    /// The index in `DataDir::disks`.
+    disk: usize,
 }
 
 impl fmt::Display for NamedLog {
@@ -30,11 +35,21 @@ impl fmt::Display for NamedLog {
     }
 }
 
-pub(super) struct DataDir {
+/// One log directory.
+struct Disk {
     log_dir: PathBuf,
-    pub(super) was_clean: bool,
-    logs: Vec<NamedLog>,
+    node: NodeId,
+    was_clean: bool,
+    logs: SortedSet<TopicPartition>,
+    /// The logs whose move to another directory is committed. What remains of them here is void.
+    left: SortedSet<TopicPartition>,
     journal: Journal,
+    metadata: Option<ClusterState>,
+}
+
+pub(super) struct DataDir {
+    disks: Vec<Disk>,
+    logs: Vec<NamedLog>,
     /// The damage that was found so far.
     pub(super) problems: Vec<String>,
     /// What the user should know, although it isn't damage.
@@ -110,10 +125,8 @@ fn replay(log: &LogContent) -> Result<ClusterState, DecodeError> {
     Ok(state)
 }
 
-impl DataDir {
-    /// `names_from` is another data directory whose metadata has the names of the topics.
-    pub(super) fn open(path: &Path, names_from: Option<&Path>) -> Result<Self, String> {
-        refuse_running(path)?;
+impl Disk {
+    fn open(path: &Path, problems: &mut Vec<String>, notes: &mut Vec<String>) -> Result<Self, String> {
         let ((node, format), log_dir) = (read_identity(path)?, path.join("log"));
         if format != FORMAT {
             return Err(format!(
@@ -121,22 +134,74 @@ impl DataDir {
                 path.display()
             ));
         }
-        let names = match list_folder(&log_dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            listed => listed.map_err(|error| format!("{}: {error}", log_dir.display()))?,
+        let list = |folder: &Path| match list_folder(folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed.map_err(|error| format!("{}: {error}", folder.display())),
         };
+        let (names, moves) = (list(&log_dir)?, list(&log_dir.join(MOVES_DIR_NAME))?);
         let was_clean = path.join("clean-shutdown").exists() && !path.join("running").exists();
         let mut journal = Journal::read(&log_dir, &names, was_clean);
-        let (mut problems, mut notes) =
-            (std::mem::take(&mut journal.problems), std::mem::take(&mut journal.notes));
-        let own = read_metadata(path, node, &mut problems);
-        let mut keys: SortedSet<TopicPartition> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        problems.append(&mut journal.problems);
+        notes.append(&mut journal.notes);
+        let moves = moves.iter().filter_map(|name| MoveEntry::parse(name));
+        let left: SortedSet<_> = moves.filter(|it| it.stage == MoveStage::Left).map(|it| it.key).collect();
+        let logs =
+            names.iter().filter_map(|name| name.parse().ok()).filter(|key| !left.contains(key)).collect();
+        Ok(Disk {
+            log_dir,
+            node,
+            was_clean,
+            logs,
+            left,
+            journal,
+            metadata: read_metadata(path, node, problems),
+        })
+    }
+}
+
+/// The replicas that the metadata expects, and that no disk has. Each comes with the disk on which to report it.
+fn missing_logs(disks: &[Disk], metadata: &ClusterState) -> Vec<(TopicPartition, usize)> {
+    let missing = metadata.partitions().filter_map(|(topic, partition, entry)| {
+        let key = TopicPartition { topic: topic.id, partition };
+        let is_there = disks.iter().any(|it| it.logs.contains(&key) || it.left.contains(&key));
         // A crash may come before the folder of a new partition is created, but not after its first record.
-        for (topic, partition, entry) in own.iter().flat_map(ClusterState::partitions) {
-            let key = TopicPartition { topic: topic.id, partition };
-            if entry.isr.contains(&node) && (was_clean || journal.of(key).is_some()) {
-                keys.insert(key);
+        let disk = disks.iter().position(|it| it.journal.of(key).is_some());
+        let disk = disk.or(disks.iter().all(|it| it.was_clean).then_some(0))?;
+        (!is_there && entry.isr.contains(&disks[disk].node)).then_some((key, disk))
+    });
+    missing.collect()
+}
+
+impl DataDir {
+    /// `paths` are log directories of one broker. `names_from` is another broker's, whose metadata has the names of the topics.
+    pub(super) fn open(paths: &[PathBuf], names_from: Option<&Path>) -> Result<Self, String> {
+        let (mut disks, mut problems, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        for path in paths {
+            refuse_running(path)?;
+            match Disk::open(path, &mut problems, &mut notes) {
+                Ok(disk) => disks.push(disk),
+                Err(problem) if paths.len() > 1 => problems.push(problem),
+                Err(problem) => return Err(problem),
             }
+        }
+        let is_one_of_several = matches!(paths, [only] if only.join(MEMBERSHIP_FILE).exists());
+        if is_one_of_several {
+            notes.push(
+                "this is one of several log directories; --config with the broker's file reads them all"
+                    .to_owned(),
+            );
+        }
+        let own = disks.iter_mut().filter_map(|disk| disk.metadata.take()).max_by_key(ClusterState::applied);
+        let mut keys: Vec<(TopicPartition, usize)> = Vec::new();
+        for (index, disk) in disks.iter().enumerate() {
+            keys.extend(disk.logs.iter().map(|key| (*key, index)));
+            let unread = disk.left.iter().filter(|key| !disks.iter().any(|it| it.logs.contains(key)));
+            notes.extend(unread.map(|key| {
+                format!("{key} isn't read: it is moving to another directory, which the next start finishes")
+            }));
+        }
+        if !is_one_of_several && disks.len() == paths.len() {
+            keys.extend(own.iter().flat_map(|metadata| missing_logs(&disks, metadata)));
         }
         let metadata = match names_from {
             // That node may be running, so what looks like damage there isn't reported.
@@ -149,16 +214,27 @@ impl DataDir {
                     .to_owned(),
             );
         }
-        let named = |key: TopicPartition| {
+        let named = |(key, disk): (TopicPartition, usize)| {
             let topic = metadata.as_ref().and_then(|metadata| metadata.topic_by_id(key.topic));
             NamedLog {
                 topic: topic.map_or_else(|| key.topic.to_string(), |topic| topic.name.to_string()),
                 key,
+                disk,
             }
         };
         let mut logs: Vec<NamedLog> = keys.into_iter().map(named).collect();
         logs.order_by(|a, b| (&a.topic, a.key.partition).cmp(&(&b.topic, b.key.partition)));
-        Ok(DataDir { log_dir, was_clean, logs, journal, problems, notes })
+        Ok(DataDir { disks, logs, problems, notes })
+    }
+
+    pub(super) fn was_clean(&self) -> bool {
+        self.disks.iter().all(|disk| disk.was_clean)
+    }
+
+    /// The folder of a log. It begins at the log directory unless there are several.
+    pub(super) fn folder(&self, log: &NamedLog) -> String {
+        let parent = if self.disks.len() > 1 { &self.disks[log.disk].log_dir } else { Path::new("log") };
+        format!("{}/{}", parent.display(), log.key)
     }
 
     /// The logs of a topic, which is given by name or ID, or all logs.
@@ -181,7 +257,8 @@ impl DataDir {
     }
 
     fn reader(&self, log: &NamedLog) -> LogReader<'_> {
-        LogReader::new(self.log_dir.join(log.key.to_string()), log.key, &self.journal)
+        let disk = &self.disks[log.disk];
+        LogReader::new(disk.log_dir.join(log.key.to_string()), log.key, &disk.journal)
     }
 
     pub(super) fn log_start(&self, log: &NamedLog) -> Offset {

@@ -24,7 +24,7 @@ use directory::{DataDir, NamedLog};
 use partition::LogFacts;
 use ringlog_base::Offset;
 use ringlog_wire::batch::{BatchMeta, EndMarker, visit_records};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum LogCommand {
@@ -94,13 +94,13 @@ impl LogCommand {
     }
 }
 
-/// Runs the command on a data directory, and prints its result.
+/// Runs the command on the log directories of one broker, and prints its result.
 ///
 /// # Errors
 /// What is damaged, or why the files can't be read.
-pub fn run(command: &LogCommand, path: &Path) -> Result<(), Vec<String>> {
+pub fn run(command: &LogCommand, paths: &[PathBuf]) -> Result<(), Vec<String>> {
     let selection = command.selection();
-    let mut dir = DataDir::open(path, selection.names_from.as_deref()).map_err(|problem| vec![problem])?;
+    let mut dir = DataDir::open(paths, selection.names_from.as_deref()).map_err(|problem| vec![problem])?;
     let logs =
         dir.select(selection.topic.as_deref(), selection.partition).map_err(|problem| vec![problem])?;
     let report = match command {
@@ -109,7 +109,7 @@ pub fn run(command: &LogCommand, path: &Path) -> Result<(), Vec<String>> {
         LogCommand::Dump(flags) => dump(&mut dir, &logs, flags),
     };
     // A broker that has started meanwhile makes sound files look damaged.
-    directory::refuse_running(path).map_err(|problem| vec![problem])?;
+    paths.iter().try_for_each(|path| directory::refuse_running(path)).map_err(|problem| vec![problem])?;
     dir.notes.iter().for_each(|note| eprintln!("ringlog: {}", ringlog_base::escape::printable(note)));
     crate::finish(&Report { problems: Vec::new(), ..report.clone() }, selection.json)?;
     crate::finish(&Report { problems: [dir.problems, report.problems].concat(), ..Report::default() }, false)
@@ -134,7 +134,7 @@ fn list(dir: &mut DataDir, logs: &[NamedLog]) -> Report {
             segments.into(),
             number(bytes),
             number(journal_bytes),
-            format!("log/{}", log.key).into(),
+            dir.folder(log).into(),
         ]);
     }
     Report::default().table(table)
@@ -150,16 +150,12 @@ fn verify(dir: &mut DataDir, logs: &[NamedLog]) -> Report {
             true
         });
         if !facts.problems.is_empty() {
-            damaged.row([
-                log.topic.as_str().into(),
-                log.key.partition.0.into(),
-                format!("log/{}", log.key).into(),
-            ]);
+            damaged.row([log.topic.as_str().into(), log.key.partition.0.into(), dir.folder(log).into()]);
         }
     }
     Report::default()
         .fact("intact", dir.problems.is_empty())
-        .fact("stopped cleanly", dir.was_clean)
+        .fact("stopped cleanly", dir.was_clean())
         .fact("partitions", logs.len())
         .fact("batches", number(batches))
         .fact("records", records)
