@@ -38,6 +38,12 @@ pub fn find_coordinator(kind: CoordinatorType, name: &str) -> Operation<(i32, St
 pub struct Disks(pub Vec<DescribeLogDirsResult>);
 
 impl Disks {
+    /// Whether the broker takes no new replicas (KIP-1066).
+    #[must_use]
+    pub fn are_all_cordoned(&self) -> bool {
+        !self.0.is_empty() && self.0.iter().all(|dir| dir.is_cordoned)
+    }
+
     /// The topic, the partition and the size of each replica.
     pub fn replicas(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         let topics = self.0.iter().flat_map(|dir| &dir.topics);

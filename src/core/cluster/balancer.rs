@@ -205,7 +205,7 @@ fn placements(state: &ClusterState, partitions: &[(&Topic, PartitionIndex, &Part
     let brokers = active.map(|(id, broker)| Broker {
         id: id.0,
         rack: broker.rack.as_deref().map(str::to_owned),
-        is_balanced: !state.is_in_maintenance(id),
+        is_balanced: !state.is_in_maintenance(id) && !state.are_all_dirs_cordoned(id),
     });
     let partition = |(.., entry): &(&Topic, PartitionIndex, &PartitionEntry)| Partition {
         replicas: entry.replicas.iter().map(|id| id.0).collect(),

@@ -3,7 +3,7 @@ use crate::{
     BrokerEntry, Command, CommandOutcome, ConfigEdit, ConfigTarget, IsrChange, MetadataRecord, NewTopic,
     decide,
 };
-use ringlog_base::shared_names::MAINTENANCE_KEY;
+use ringlog_base::shared_names::{CORDON_KEY, MAINTENANCE_KEY};
 use ringlog_base::{BrokerEpoch, SortedSet, TopicId};
 
 const EPOCH: BrokerEpoch = BrokerEpoch(1);
@@ -179,11 +179,16 @@ fn nothing_moves_while_a_replica_is_missing() {
 }
 
 #[test]
-fn brokers_in_maintenance_keep_what_they_have() {
+fn brokers_in_maintenance_or_with_only_cordoned_directories_keep_what_they_have() {
+    keeps_what_it_has(MAINTENANCE_KEY, "true");
+    keeps_what_it_has(CORDON_KEY, "*");
+}
+
+fn keeps_what_it_has(setting: &str, value: &str) {
     let mut it = Fixture::new(4);
     it.create("orders", 40, 2);
     let before = it.loads()[1];
-    let edits = vec![(MAINTENANCE_KEY.to_owned(), ConfigEdit::Set("true".to_owned()))];
+    let edits = vec![(setting.to_owned(), ConfigEdit::Set(value.to_owned()))];
     it.run(Command::EditConfigs { target: ConfigTarget::Broker(NodeId(2)), edits });
     it.add_broker(5);
     assert!(it.settle() > 0);

@@ -116,7 +116,7 @@ pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<
     let mut report = Report { problems, ..Report::default() };
     let left_out = places.left_out();
     if !left_out.is_empty() {
-        report = report.fact("left out, in maintenance", &left_out[..]);
+        report = report.fact("left out, in maintenance or cordoned", &left_out[..]);
     }
     let report = report.table(table_of(&changes));
     if !flags.dry_run {

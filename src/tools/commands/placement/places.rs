@@ -5,6 +5,7 @@ use crate::contents::ReplicaSizes;
 use crate::maintenance;
 use crate::report::{Cell, Table};
 use crate::session::Session;
+use ringlog_admin::cluster::{Disks, disks};
 use ringlog_admin::place_text;
 use ringlog_balance::{Broker, Partition, Placements};
 use ringlog_base::SortedSet;
@@ -49,6 +50,9 @@ impl Places {
     pub(super) async fn gather(session: &mut Session) -> Result<Self, ClientError> {
         let sizes = session.replica_sizes().await?;
         let modes = maintenance::modes(session).await?;
+        let dirs = session.run_each(|id| disks(id, Some(&[]))).await?;
+        let is_cordoned =
+            |id: i32| dirs.iter().any(|(of, disks)| *of == id && disks.iter().any(Disks::are_all_cordoned));
         // The metadata is requested last, because it changes fastest. During a reassignment, it lists both the replicas
         // being added and the replicas being removed.
         let moving = moves::under_way(session).await?;
@@ -56,7 +60,7 @@ impl Places {
         let broker = |id: i32, rack: Option<&str>| Broker {
             id,
             rack: rack.map(str::to_owned),
-            is_balanced: modes.get(&id).copied().flatten() != Some(true),
+            is_balanced: modes.get(&id).copied().flatten() != Some(true) && !is_cordoned(id),
         };
         let brokers = answer.brokers.iter().map(|it| broker(it.node_id, it.rack.as_deref())).collect();
         let (mut names, mut partitions, mut in_sync) = (Vec::new(), Vec::new(), Vec::new());
@@ -108,7 +112,7 @@ impl Places {
         Placements::new(self.brokers.clone(), self.partitions.clone())
     }
 
-    /// The brokers that `balance` leaves as they are, because they are in maintenance.
+    /// The brokers that `balance` leaves as they are, because they are in maintenance or have only cordoned directories.
     pub(super) fn left_out(&self) -> Vec<i32> {
         self.brokers.iter().filter(|broker| !broker.is_balanced).map(|broker| broker.id).collect()
     }

@@ -1,0 +1,76 @@
+//! Tests of the decisions on offline replicas (KIP-858) and cordoned directories (KIP-1066).
+
+use super::*;
+use crate::version::MetadataVersion;
+use crate::{LOG_DIRS_KEY, MetadataRecord, ReplicaHealth};
+use ringlog_base::shared_names::CORDON_KEY;
+
+fn cluster(replicas: &[i32], min_isr: usize) -> Cluster {
+    let mut it = Cluster::new(3, replicas, min_isr);
+    it.0.apply(&MetadataRecord::Version(MetadataVersion::V0_4));
+    it
+}
+
+fn report(it: &mut Cluster, id: i32, health: ReplicaHealth) {
+    let (broker, broker_epoch) = (NodeId(id), it.epoch(id));
+    let outcome = it.run(Command::ReportReplicas { broker, broker_epoch, replicas: vec![(KEY, health)] });
+    assert_eq!(outcome, CommandOutcome::Done);
+}
+
+#[test]
+fn an_offline_replica_hands_over_and_rejoins_only_when_it_is_online() {
+    let mut it = cluster(&[1, 2, 3], 2);
+    report(&mut it, 1, ReplicaHealth::Offline);
+    it.assert(2, &[2, 3], &[], &[]);
+    assert_eq!(it.alter(&[1, 2, 3]), Err(ErrorCode::IneligibleReplica));
+    report(&mut it, 1, ReplicaHealth::Online);
+    assert!(it.entry().offline.is_empty() && it.alter(&[1, 2, 3]).is_ok());
+}
+
+#[test]
+fn the_last_in_sync_replica_is_awaited_while_its_directory_is_offline_or_gone() {
+    for health in [ReplicaHealth::Offline, ReplicaHealth::Lost] {
+        let mut it = cluster(&[1, 2, 3], 1);
+        it.fence(&[2, 3]);
+        report(&mut it, 1, health);
+        it.unfence(&[2, 3]);
+        it.fence(&[1]);
+        it.unfence(&[1]);
+        it.assert(-1, &[], &[1], &[]);
+        report(&mut it, 1, ReplicaHealth::Online);
+        it.assert(1, &[1], &[], &[]);
+    }
+}
+
+#[test]
+fn a_lost_replica_ceases_to_be_eligible_while_another_one_leads() {
+    let mut it = cluster(&[1, 2], 2);
+    report(&mut it, 2, ReplicaHealth::Offline);
+    it.assert(1, &[1], &[2], &[]);
+    report(&mut it, 2, ReplicaHealth::Lost);
+    report(&mut it, 2, ReplicaHealth::Online);
+    it.fence(&[1]);
+    assert_eq!((it.entry().leader, &it.entry().elr), (NO_LEADER, &nodes(&[1])), "its new log is empty");
+}
+
+#[test]
+fn only_a_broker_with_all_its_directories_cordoned_gets_no_replicas() {
+    let mut it = cluster(&[1], 1);
+    let mut with_cordon = |list: &str| {
+        let configs = [(LOG_DIRS_KEY, "/a,/b"), (CORDON_KEY, list)]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        it.run(Command::SetConfigs { target: ConfigTarget::Broker(NodeId(3)), configs: configs.into() });
+        let create = Command::CreateTopic {
+            topic: NewTopic { replication_factor: 3, ..topic("all") },
+            validate_only: true,
+        };
+        (error_of(it.run(create)), it.reassign(Some(&[3]), false).err().map(|refusal| refusal.error))
+    };
+    for list in ["/b,/a", "*"] {
+        assert_eq!(
+            with_cordon(list),
+            (ErrorCode::InvalidReplicationFactor, Some(ErrorCode::InvalidReplicaAssignment))
+        );
+    }
+    assert_eq!(with_cordon("/a,/gone"), (ErrorCode::None, None));
+}
