@@ -276,6 +276,9 @@ fn end(ctx: &ShardContext, dirs: &NodeDirs, ends: Vec<Result<ShardEnd, String>>)
     if ends.iter().all(|end| matches!(end, ShardEnd::Clean(_))) {
         let epoch = ends.iter().find_map(|end| if let ShardEnd::Clean(epoch) = end { *epoch } else { None });
         match dirs.mark_clean(epoch) {
+            Ok(()) if dirs.state.is_any_offline() => {
+                print_line("stopped; everything is written, except to the offline log directories")
+            }
             Ok(()) => print_line("stopped; everything is written"),
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
                 print_line("stopped on a full disk; the next start scans the logs");

@@ -10,6 +10,7 @@ use ringlog_metrics::condition::{Condition, PartitionNames, StoreWork};
 use ringlog_metrics::dirs::DirState;
 use ringlog_metrics::incidents::{Incident, IncidentKind};
 use ringlog_metrics::layout::{Cleanup, Topic};
+use std::path::Path;
 
 /// The percentages of free disk space below which there is a warning, and below which the problem is urgent.
 const LOW_PERCENT: u64 = 10;
@@ -36,7 +37,10 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         found.extend(log_dirs(*id, conditions).into_iter().map(|finding| finding.on(*id)));
         found.extend(damage(*id, conditions).into_iter().map(|finding| finding.on(*id)));
         let is_offline = |path: &str| {
-            conditions.iter().any(|it| matches!(it, Condition::LogDir { dir, state: DirState::Offline, .. } if path.starts_with(dir)))
+            let has_path = |dir: &String| Path::new(path).starts_with(dir);
+            conditions.iter().any(
+                |it| matches!(it, Condition::LogDir { dir, state: DirState::Offline, .. } if has_path(dir)),
+            )
         };
         let is_known = |it: &&Condition| matches!(it, Condition::DirUnusable { dir, .. } if is_offline(dir));
         let mut of_node: Vec<Finding> =
@@ -98,29 +102,43 @@ fn log_dirs(id: i32, conditions: &[Condition]) -> Vec<Finding> {
     }
     for condition in conditions {
         let Condition::LogDir { dir, state, why, .. } = condition else { continue };
-        found.extend(match state {
-  DirState::Online => None,
-  DirState::Hung => Some(Kind::DiskHangs.error(
-   format!("The disk with {dir} of broker {id} hangs: a flush doesn't end."),
-   "Other in-sync replicas have taken over its partitions. The broker's other disks go on.",
-   "Look at the device (`dmesg`, `iostat -x`). The replicas return by themselves when the disk does.")),
-  DirState::Offline => Some(Kind::DiskFailed.error(
-   format!("The log directory {dir} of broker {id} is offline: {why}."),
-   match offline.count { 0 => "The broker's other disks go on.".to_owned(), _ => format!("The broker's other disks go on. Its offline replicas: {offline}.") },
-   format!(
-                    "Repair or mount the disk, and restart the broker. For a new disk, run `ringlog disk format {dir}` before \
-                     the restart: its replicas are then copied from the other brokers."
-   ))),
- });
+        match state {
+            DirState::Online => {}
+            DirState::Hung => found.push(hung_dir(id, dir)),
+            DirState::Offline => found.push(offline_dir(id, dir, why, &offline)),
+        }
     }
     if found.is_empty() && offline.count > 0 {
         found.push(Kind::DiskFailed.error(
-  format!("Broker {id} no longer has the disk with its replicas of {offline}."),
-  "No other replica leads these partitions, and an empty log must not, because the disk may have the only copy of their records.",
-  "Start the brokers with their other replicas, or put the disk back into log.dirs. To give up the records, run \
-             `ringlog cluster elect --unclean`."));
+            format!("Broker {id} no longer has the disk with its replicas of {offline}."),
+            "No other replica leads these partitions, and an empty log must not, because the disk may have the only copy \
+             of their records.",
+            "Start the brokers with their other replicas, or put the disk back into log.dirs. To give up the records, run \
+             `ringlog cluster elect --unclean`.",
+        ));
     }
     found
+}
+
+fn hung_dir(id: i32, dir: &str) -> Finding {
+    Kind::DiskHangs.error(
+        format!("The disk with {dir} of broker {id} hangs: a flush doesn't end."),
+        "Other in-sync replicas have taken over its partitions. The broker's other disks go on.",
+        "Look at the device (`dmesg`, `iostat -x`). The replicas return by themselves when the disk does.",
+    )
+}
+
+fn offline_dir(id: i32, dir: &str, why: &str, replicas: &PartitionNames) -> Finding {
+    let named =
+        if replicas.count > 0 { format!(" Its offline replicas: {replicas}.") } else { String::new() };
+    Kind::DiskFailed.error(
+        format!("The log directory {dir} of broker {id} is offline: {why}."),
+        format!("The broker's other disks go on.{named}"),
+        format!(
+            "Repair or mount the disk, and restart the broker. For a new disk, run `ringlog disk format {dir}` before \
+             the restart: its replicas are then copied from the other brokers."
+        ),
+    )
 }
 
 fn loss(id: i32, Incident { kind, name, ago_ms, .. }: &Incident) -> Option<Finding> {

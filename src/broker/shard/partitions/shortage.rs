@@ -55,7 +55,9 @@ impl Shortage {
         }
         if let (Some(error), Some(suppressed)) = (cause, self.node.may_log("appends rejected")) {
             let what = rejecting.counted("rejects", "reject");
-            tracing::error!(%error, suppressed, "{what} appends until there is room: {rejecting}");
+            let until =
+                if matches!(error, StorageError::Hung(_)) { "the disk works again" } else { "there is room" };
+            tracing::error!(%error, suppressed, "{what} appends until {until}: {rejecting}");
         }
         self.note_blocked();
         let mut out = self.node.outbox();
@@ -95,7 +97,7 @@ impl Shortage {
             let partitions = leaving(&self.node, &self.replicas.storage().blocked_logs());
             if let Some(broker_epoch) = self.node.broker_epoch().filter(|_| !partitions.is_empty()) {
                 if let Some(suppressed) = self.node.may_log("leaving") {
-                    let what = "replicas that can't append leave the in-sync replicas until there is room";
+                    let what = "replicas that can't append leave the in-sync replicas until they can";
                     tracing::warn!(partitions = partitions.len(), suppressed, "{what}");
                 }
                 let broker = self.node.id();

@@ -6,6 +6,7 @@ use super::review::Review;
 use super::window::WindowLimits;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, SortedMap, SortedSet, TopicPartition};
+use ringlog_metrics::dirs::DirState;
 use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -229,7 +230,9 @@ impl Replication {
             if waiting.count() == 0 || self.node.is_draining() {
                 leader.note_progress(now);
             } else if time >= STALL {
+                let hung = self.node.info().log_dirs.all().iter().find(|dir| dir.state() == DirState::Hung);
                 let why = leader.problem.borrow().clone();
+                let why = why.or_else(|| hung.map(|dir| format!("the disk with {} hangs", dir.path())));
                 let why = why.unwrap_or_else(|| "the leader's disk or the network is slow".to_owned());
                 let (id, time, count) = (leader.id, HumanDuration(time), waiting.counted("waits", "wait"));
                 if let Some(suppressed) = self.node.may_log("no progress") {

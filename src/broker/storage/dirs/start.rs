@@ -96,8 +96,8 @@ impl ShardStorage {
             Leftover::Remove(entry) => engine.remove_entry(entry).await.map_err(Into::into),
             Leftover::Delete(_) => engine.delete_departed(key).await.map_err(Into::into),
             Leftover::SetAside(_) => engine.set_aside_numbered(key, "stray").await.map(|kept| {
-                let (partition, dir) = (engine.name_of(key), self.0.dirs.all()[dir].path());
-                tracing::warn!(%partition, dir, kept = %kept.display(), "an outdated log of a replica was set aside");
+                let partition = engine.name_of(key);
+tracing::warn!(%partition, kept = %kept.display(), "an outdated log of a replica was set aside");
             }),
         };
         outcome.unwrap_or_else(|error| engine.fail(&error));

@@ -253,7 +253,8 @@ impl LogFiles {
     fn report_damage(&self, name: &str, error: Option<IoError>) {
         let why = error.map_or_else(|| "it is damaged or out of date".to_owned(), |error| error.to_string());
         let file = self.dir.path.join(name);
-        tracing::warn!(dir = self.dir.state().path(), file = %file.display(), why, "a file of the metadata log is written again; nothing is lost");
+        let dir = self.dir.state().path();
+        tracing::warn!(dir, file = %file.display(), why, "a file of the metadata log is written again; nothing is lost");
     }
 
     /// Compares a file with what was written to it. Returns whether it differs, so that the log has to be rewritten.
