@@ -66,6 +66,24 @@ def log_dirs(b):
     yield "grows by the batch's bytes", size(b, t) - before
 
 
+@case
+def log_dir_moves(b):
+    t = b.topic("lm", 1)
+    size(b, t)
+    own = b.call("DescribeLogDirs", 4, Topics=None)["Results"][0]["LogDir"]
+    for version in (1, 2):
+        for label, (path, topic, partition) in {
+            "to its own directory": (own, t, 0),
+            "unknown directory": ("/nothing", t, 0),
+            "relative path": ("nothing", t, 0),
+            "unknown topic": (own, "nothing", 0),
+            "partition 5": (own, t, 5),
+        }.items():
+            dirs = [{"Path": path, "Topics": [{"Name": topic, "Partitions": [partition]}]}]
+            yield f"v{version} {label}", b.call("AlterReplicaLogDirs", version, Dirs=dirs)
+        yield f"v{version} none", b.call("AlterReplicaLogDirs", version, Dirs=[])
+
+
 def in_order(answer):
     for result in answer["Results"]:
         for topic in result["Topics"]:

@@ -2,7 +2,7 @@
 
 The load has small records, bursts with short and long retention, compaction, DeleteRecords, topics that are made again,
 transactions, offsets and settings. Meanwhile brokers are killed, stopped, and started with another number of shards. In
-a cluster, replicas also move and leaders are deposed.
+a cluster, replicas also move and leaders are deposed. With several disks, all replicas move between them all the time.
 
 The image of a cut has all that was flushed by then. Later writes are kept, dropped or torn. `ringlog log verify` must
 accept each image, and brokers must start on it, keep their promises, take new records, and report no damage or loss.
@@ -51,10 +51,10 @@ OF_CLUSTERS = ("cluster.id", "process.roles", "peer.listen", "coordinator.voters
 # After a cut, retention and compaction must not remove records while they are read.
 AT_REST = {"log.retention.check.interval.ms": 600_000, "log.cleaner.backoff.ms": 600_000}
 # The kinds of notes that say that something was acknowledged.
-PROMISES = {"written", "trimmed", "set", "created", "deleted", "committed", "stored", "moved"}
+PROMISES = {"written", "trimmed", "set", "created", "deleted", "committed", "stored", "moved", "drained"}
 # The images take these moments in turn, so that a small sample has all of them.
 MOMENTS = ["acknowledgement", "busy flush", "stop or start", "any write"] * 3 + ["first start"]
-ALARM = re.compile(r" ERROR |panicked| WARN .*(damage|\blost\b)")
+ALARM = re.compile(r" ERROR |panicked| WARN .*(damage|\blost\b|outdated log)")
 # These warnings are true after a power cut. They concern writes that were never acknowledged, or no writes at all.
 NO_ALARM = re.compile(r" WARN .*(the last write was interrupted|a file of the metadata log is written again"
                       r"|may have lost records; a follower with a longer log|lost the leader)")
@@ -89,10 +89,15 @@ class Bench:
     def __init__(self, options, folder, memory):
         self.options, self.folder, self.memory = options, folder, memory
         self.port, self.recorder = reserve_ports(), blocks.build_recorder(memory)
-        self.numbers = range(1, options.brokers + 1)
+        # The names of each broker's disks, and of all disks.
+        self.disks_of = {number: [f"{number}{it}" for it in "abcd"[: options.disks]] for number in range(1, options.brokers + 1)}
+        self.disks = [disk for disks in self.disks_of.values() for disk in disks]
 
-    def image(self, number):
-        return self.memory / f"image-{number}"
+    def image(self, disk):
+        return self.memory / f"image-{disk}"
+
+    def dirs(self, node):
+        return [self.memory / f"node-{disk}" for disk in self.disks_of[node.number]]
 
     @contextlib.contextmanager
     def cluster(self, shards, settings, logs=None):
@@ -106,9 +111,12 @@ class Bench:
                 node.settings["shards"], node.prefix = shards[node.number], ["setpriv", "--pdeathsig", "KILL"]
                 for key in OF_CLUSTERS if options.brokers == 1 else []:
                     del node.settings[key]
-                image = self.image(node.number)
-                stack.enter_context(blocks.recorded(self.recorder, image, logs / f"disk-{node.number}.log", node.data)
-                                    if logs else blocks.mounted(image, node.data))
+                node.data = self.dirs(node)[0]
+                if options.disks > 1:
+                    node.settings["log.dirs"] = ",".join(map(str, self.dirs(node)))
+                for disk, place in zip(self.disks_of[node.number], self.dirs(node)):
+                    stack.enter_context(blocks.recorded(self.recorder, self.image(disk), logs / f"disk-{disk}.log", place)
+                                        if logs else blocks.mounted(self.image(disk), place))
             yield stack.enter_context(cluster)
 
     def take_logs(self):
@@ -168,15 +176,15 @@ def upset(cluster, how, recording, chance):
 def record(bench):
     options, recording = bench.options, Recording(bench.options)
     chance = random.Random(options.seed)
-    for number in bench.numbers:
-        blocks.make_file_system(bench.image(number), options.file_system)
-        blocks.copy(bench.image(number), bench.folder / f"disk-{number}.empty")
+    for disk in bench.disks:
+        blocks.make_file_system(bench.image(disk), options.file_system)
+        blocks.copy(bench.image(disk), bench.folder / f"disk-{disk}.empty")
     upsets = [] if options.control else ["kill", "stop", "kill"] + ["depose"] * (options.brokers > 1)
     with bench.cluster(recording.shards_at(0), {}, bench.folder) as cluster:
         recording.started = now()
         start(cluster.nodes)
         wait_until_whole(cluster, AdminClient(client_settings(cluster)))
-        with under_load(cluster, options.seed, recording.notes):
+        with under_load(cluster, {node.number: bench.dirs(node) for node in cluster.nodes}, options.seed, recording.notes):
             recording.loaded = now()
             for how in upsets:
                 time.sleep(options.seconds / (len(upsets) + 1))
@@ -191,20 +199,21 @@ def describe(bench, recording):
     """Prints what the load has done. A workload that has done nothing would pass every check."""
     promises = [note for note in recording.notes if note.kind in PROMISES]
     promised, kinds = (collections.Counter(getattr(note, key) for note in promises) for key in ("topic", "kind"))
-    events = [event for number in bench.numbers for event in blocks.events_of(bench.folder / f"disk-{number}.log")]
+    events = [event for disk in bench.disks for event in blocks.events_of(bench.folder / f"disk-{disk}.log")]
     writes = [event.length for event in events if event.kind == blocks.WRITE]
     flushes = sum(event.kind == blocks.FLUSH for event in events)
     print(f"recorded {len(writes)} writes of {sum(writes) >> 20} MiB and {flushes} flushes, seed {bench.options.seed}")
     for title, counts in (("acknowledged, by topic:", promised), ("acknowledged, by kind:", kinds)):
         print(title, ", ".join(f"{name} {count}" for name, count in sorted(counts.items())), flush=True)
-    idle = [it.topic for it in workloads_for(bench.options.brokers) if not promised[it.topic]]
-    idle += sorted(PROMISES - set(kinds) - ({"moved"} if bench.options.brokers == 1 else set()))
+    idle = [it.topic for it in workloads_for(bench.options.brokers, bench.options.disks) if not promised[it.topic]]
+    impossible = {kind for kind, count in (("moved", bench.options.brokers), ("drained", bench.options.disks)) if count == 1}
+    idle += sorted(PROMISES - set(kinds) - impossible)
     assert not idle or bench.options.control, f"nothing was acknowledged for {idle}"
 
 
 def choose_cuts(bench, recording):
     """Returns the time and the kind of each cut, in the order of time."""
-    options, logs = bench.options, [bench.folder / f"disk-{number}.log" for number in bench.numbers]
+    options, logs = bench.options, [bench.folder / f"disk-{disk}.log" for disk in bench.disks]
     chance, is_loaded = random.Random(options.seed), lambda when: recording.loaded < when < recording.ended
     writes = [event.time for log in logs for event in blocks.events_of(log) if event.kind != blocks.FLUSH]
     flushes = sorted((pending, when) for log in logs for when, pending in blocks.flushes_of(log) if is_loaded(when))
@@ -224,8 +233,8 @@ def cut_again(bench, shards, notes, chance):
     """Starts the brokers on the images, and cuts during the recovery or among the first new records.
 
     Returns the notes of the new records that were acknowledged before the cut."""
-    for number in bench.numbers:
-        blocks.copy(bench.image(number), bench.memory / f"before-{number}")
+    for disk in bench.disks:
+        blocks.copy(bench.image(disk), bench.memory / f"before-{disk}")
     new, has_topic = [], any(note.topic == "stream" for note in notes)
     with bench.cluster(shards, AT_REST, bench.memory) as cluster:
         begin = now()
@@ -237,19 +246,19 @@ def cut_again(bench, shards, notes, chance):
             value = value_of("stream", number, chance.choice((10, 3000, 110_000)))
             offset = send(producer, "stream", value)
             new.append(Note(now(), "stream", "written", (0, offset, number, len(value))))
-    player_of = lambda number: blocks.Player(bench.memory / f"disk-{number}.log", bench.memory / f"before-{number}")
-    players = {number: player_of(number) for number in bench.numbers}
+    player_of = lambda disk: blocks.Player(bench.memory / f"disk-{disk}.log", bench.memory / f"before-{disk}")
+    players = {disk: player_of(disk) for disk in bench.disks}
     events = [event for player in players.values() for event in player.events if event.kind != blocks.FLUSH]
     in_recovery = [event.time for event in events if begin < event.time < recovered]
     moment = chance.choice([note.time for note in new] if new and chance.random() < 0.3 else in_recovery)
-    for number, player in players.items():
-        player.cut(moment, bench.image(number), chance.choice(blocks.FATES), chance)
+    for disk, player in players.items():
+        player.cut(moment, bench.image(disk), chance.choice(blocks.FATES), chance)
     return [note for note in new if note.time <= moment]
 
 
-def read_files(node, *words):
-    command = [RINGLOG, "log", *words, "--data-dir", node.data]
-    return subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=120)
+def read_files(bench, node, *words):
+    environment = {**os.environ, "RINGLOG_LOG_DIRS": ",".join(map(str, bench.dirs(node)))}
+    return subprocess.run([RINGLOG, "log", *words], env=environment, capture_output=True, text=True, errors="replace", timeout=120)
 
 
 def examine(bench, shards, notes, counts):
@@ -257,17 +266,19 @@ def examine(bench, shards, notes, counts):
     with bench.cluster(shards, AT_REST) as cluster:
         # A broker that was cut in its first start may have no files yet, which the command rightly refuses.
         for node in cluster.nodes if notes else []:
-            if (done := read_files(node, "verify")).returncode:
+            if (done := read_files(bench, node, "verify")).returncode:
                 yield f"log verify of broker {node.number}: {(done.stdout + done.stderr)[-600:]}"
+            stages = {it.suffix for folder in bench.dirs(node) for it in folder.glob("log/moves/*")}
+            counts.update(f"brokers with a move at the stage {stage}" for stage in stages)
         start(cluster.nodes)
         survey = Survey(cluster)
-        yield from broken_promises(notes, survey, len(cluster.nodes))
+        yield from broken_promises(notes, survey, len(cluster.nodes), bench.options.disks)
         count_findings(survey, counts)
         for node in cluster.nodes:
             assert node.is_alive(), f"broker {node.number} has ended"
             node.kill()
         if any(note.topic == "hasty" for note in notes):
-            dumps = [read_files(node, "dump", "hasty", "-p", "0", "--show", "offset").stdout for node in cluster.nodes]
+            dumps = [read_files(bench, node, "dump", "hasty", "-p", "0", "--show", "offset").stdout for node in cluster.nodes]
             if len(set(dumps)) > 1 or not dumps[0]:
                 yield f"the replicas of hasty differ: their dumps have {[len(dump) for dump in dumps]} characters"
 
@@ -290,8 +301,8 @@ def problems_of_image(bench, recording, moment, nth, counts):
             notes += cut_again(bench, shards, notes, chance)
             counts["images cut again"] += 1
         if os.environ.get("KEEP"):
-            for number in bench.numbers:
-                blocks.copy(bench.image(number), bench.memory / f"untouched-{number}")
+            for disk in bench.disks:
+                blocks.copy(bench.image(disk), bench.memory / f"untouched-{disk}")
         problems.extend(examine(bench, shards, notes, counts))
     except (AssertionError, KafkaException, subprocess.SubprocessError) as failure:
         problems.append(f"{type(failure).__name__}: {failure}")
@@ -312,21 +323,21 @@ def report(bench, name, problems):
 def cut_all(bench, recording, only):
     """Returns the problems of each bad image."""
     options, players, counts, bad = bench.options, {}, collections.Counter(), []
-    for number in bench.numbers:
-        flushed = bench.memory / f"flushed-{number}"
-        blocks.copy(bench.folder / f"disk-{number}.empty", flushed)
-        players[number] = blocks.Player(bench.folder / f"disk-{number}.log", flushed)
+    for disk in bench.disks:
+        flushed = bench.memory / f"flushed-{disk}"
+        blocks.copy(bench.folder / f"disk-{disk}.empty", flushed)
+        players[disk] = blocks.Player(bench.folder / f"disk-{disk}.log", flushed)
     for nth, (moment, kind) in enumerate(choose_cuts(bench, recording)):
         if only not in (None, nth) or len(bad) == BAD_IMAGES_MAX:
             continue
         chance = random.Random(f"{options.seed} {nth} writes")
         fate = "none" if options.control else chance.choice(blocks.FATES)
-        lacks = [player.cut(moment, bench.image(number), fate, chance) for number, player in players.items()]
+        lacks = [player.cut(moment, bench.image(disk), fate, chance) for disk, player in players.items()]
         counts.update({"images": 1, f"at {kind}": 1, "images that lack writes": int(any(lacks))})
         name = f"image {nth}, at {kind} after {(moment - recording.started) / 1e9:.3f} s, unflushed writes: {fate}"
         if problems := report(bench, name, problems_of_image(bench, recording, moment, nth, counts)):
             for untouched in bench.memory.glob("untouched-*") if not bad else []:
-                blocks.copy(untouched, bench.folder / f"image-{nth}-of-broker-{untouched.name.split('-')[1]}")
+                blocks.copy(untouched, bench.folder / f"image-{nth}-of-disk-{untouched.name.split('-')[1]}")
             bad.append(problems)
     print(*(f"{count:8} {what}" for what, count in sorted(counts.items())), f"{len(bad):8} bad images", sep="\n")
     if counts["images"] >= len(MOMENTS) and not bad:
@@ -353,6 +364,7 @@ def parse_options():
     parser.add_argument("--images", type=int, default=100)
     parser.add_argument("--seconds", type=float, default=12, help="of load, without the restarts")
     parser.add_argument("--brokers", type=int, choices=(1, 3), default=1)
+    parser.add_argument("--disks", type=int, choices=(1, 2, 3, 4), default=1, help="of each broker")
     parser.add_argument("--file-system", choices=blocks.MKFS, default="ext4")
     parser.add_argument("--backend", choices=("io_uring", "epoll"), help="io.backend")
     parser.add_argument("--journal-bytes", type=int, default=4 << 20, help="journal.bytes; small files are reused soon")

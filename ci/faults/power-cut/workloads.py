@@ -345,9 +345,7 @@ class Moved(Stream):
             self.produce(3000)
             self.pause(0.1)
         self.replicas = 5 - self.replicas
-        words = ["topic", "alter", self.topic, "--replicas", str(self.replicas), "--yes"]
-        words += ["--bootstrap", self.load.settings["bootstrap.servers"]]
-        if subprocess.run(["setpriv", "--pdeathsig", "KILL", RINGLOG, *words], capture_output=True).returncode == 0:
+        if self.load.command("topic", "alter", self.topic, "--replicas", self.replicas, "--yes"):
             self.note("moved")
 
 
@@ -368,22 +366,39 @@ class Hasty(Workload):
         return []
 
 
-def workloads_for(brokers):
+class Drained(Workload):
+    """Empties the disks of each broker in turn, so that the other workloads' replicas keep moving between them."""
+
+    def step(self):
+        number = self.chance.choice(list(self.load.dirs))
+        folder = self.chance.choice(self.load.dirs[number])
+        if self.load.command("disk", "balance", number, "--drain", folder):
+            self.note("drained")
+        while not self.load.command("disk", "uncordon", number, folder):
+            time.sleep(0.1)
+
+
+def workloads_for(brokers, disks):
     everywhere = [Stream("stream"), Bursts("lasting"), Bursts("brief", retention_bytes=2 << 20), Trimmed("trimmed"),
                   Compacted("compacted"), Remade("remade-often", 6), Remade("remade-seldom", 50),
                   Transactions("transactions"), Offsets("offsets"), Settings("settings")]
-    return everywhere + [Moved("moved"), Hasty("hasty")] * (brokers > 1)
+    return everywhere + [Moved("moved"), Hasty("hasty")] * (brokers > 1) + [Drained("drained")] * (disks > 1)
 
 
 class Load:
-    """All workloads at once, each in a thread."""
+    """All workloads at once, each in a thread. `dirs` has the log directories of each broker."""
 
-    def __init__(self, settings, brokers, seed):
-        self.settings, self.brokers, self.seed = settings, brokers, seed
+    def __init__(self, settings, dirs, seed):
+        self.settings, self.dirs, self.brokers, self.seed = settings, dirs, len(dirs), seed
         self.admin, self.notes = AdminClient(settings), []
 
+    def command(self, *words):
+        """Runs a command of `ringlog`, and returns whether it has succeeded."""
+        words = [*map(str, words), "--bootstrap", self.settings["bootstrap.servers"]]
+        return subprocess.run(["setpriv", "--pdeathsig", "KILL", RINGLOG, *words], capture_output=True).returncode == 0
+
     def start(self):
-        workloads = workloads_for(self.brokers)
+        workloads = workloads_for(self.brokers, len(self.dirs[1]))
         for workload in workloads:
             workload.begin(self)
             workload.create()
@@ -411,13 +426,13 @@ def serve_load(pipe, *arguments):
 
 
 @contextlib.contextmanager
-def under_load(cluster, seed, notes):
+def under_load(cluster, dirs, seed, notes):
     """Runs the load during a `with` block, and then adds its notes to `notes`.
 
     The load has a process of its own, because nothing else can interrupt a client that waits for a broker."""
     context = multiprocessing.get_context("spawn")
     pipe, far_end = context.Pipe()
-    process = context.Process(target=serve_load, args=(far_end, client_settings(cluster), len(cluster.nodes), seed))
+    process = context.Process(target=serve_load, args=(far_end, client_settings(cluster), dirs, seed))
     process.start()
     far_end.close()
     try:
@@ -430,14 +445,14 @@ def under_load(cluster, seed, notes):
         process.join()
 
 
-def broken_promises(notes, survey, brokers):
+def broken_promises(notes, survey, brokers, disks):
     by_topic = collections.defaultdict(lambda: collections.defaultdict(list))
     for note in notes:
         by_topic[note.topic][note.kind].append(note.facts)
     for (topic, partition), log in survey.logs.items():
         if wrong := [at for at, it in log.records.items() if it.value is not None and not number_of(topic, it.value)]:
             yield f"{WRONG} partition {partition} has bytes that nobody wrote to it, at offset {wrong[0]} ({topic})"
-    for workload in (it for it in workloads_for(brokers) if by_topic[it.topic]["ready"]):
+    for workload in (it for it in workloads_for(brokers, disks) if by_topic[it.topic]["ready"]):
         if workload.topic in survey.topics or isinstance(workload, Remade):
             yield from (f"{it} ({workload.topic})" for it in workload.check(by_topic[workload.topic], survey))
         else:

@@ -40,6 +40,8 @@ final class ClusterRequests {
             ? Answer.each(Scene.allTopics(), 0).named(Scene.BROKER, 0) : Answer.all(31)).from(1),
         new Request(DESCRIBE_LOG_DIRS, "", "{topics: [{topic: 'each topic', partitions: [0]}]}",
             (who, s) -> who.may(DESCRIBE) ? Answer.each(s.existing(), 0) : Answer.all(s.version() < 3 ? 0 : 31)),
+        new Request(ALTER_REPLICA_LOG_DIRS, "", "{dirs: [{path: '/missing', topics: [{name: 'missing', partitions: [0]}]}]}",
+            (who, s) -> Answer.each(MISSING, who.may(ALTER) ? 0 : 31)),
         new Request(ELECT_LEADERS, "", "{topicPartitions: [{topic: 'missing', partitions: [0]}]}",
             (who, s) -> who.may(ALTER) ? Answer.each(MISSING, 0)
                 : Answer.each(MISSING, 31).and(Answer.all(s.version() == 0 ? 0 : 31))),
