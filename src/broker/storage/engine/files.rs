@@ -222,7 +222,7 @@ impl FileKeeper {
         let (path, (_, usable)) = (self.data_path(id), files.space().await?);
         // Checkpoints and sorting need space before they free any.
         if usable < ROOM_BYTES_MIN + limits.file_bytes {
-            return Err(IoError::NoSpace(engine.full_path(&path)));
+            return Err(IoError::NoSpace(path));
         }
         // A small entry is flushed faster in a file that was zeroed, and only a small file is zeroed in time.
         let is_small = self.chain(id.chain.lane.into()).has_small_entries();

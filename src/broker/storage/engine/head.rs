@@ -74,7 +74,7 @@ async fn begin_run(engine: &Engine) -> Result<File, IoError> {
     if !inherited.is_published() {
         match engine.conf.shard.0 {
             0 => publish(&journal.files, &journal.dir, inherited).await?,
-            _ => return Err(IoError::NoSpace(engine.full_path(&journal.dir))),
+            _ => return Err(IoError::NoSpace(journal.dir.clone())),
         }
     }
     let file = open_head(engine).await?;

@@ -366,7 +366,7 @@ impl LogStorage {
     }
 
     /// Renames the directory of a log that isn't open: `reason` becomes its extension. Replaces an older directory of
-    /// that name. Returns the new path, for messages.
+    /// that name. Returns the new path.
     ///
     /// # Errors
     /// The directory can't be renamed, or can't take the log's newest batches from the journal.
@@ -403,7 +403,7 @@ impl LogStorage {
             // After an error, the sorter tries again.
             while is_small && closed::advance(engine, &aside, &status, write).await == Ok(true) {}
             engine.signals.plan_due.notify();
-            Ok(engine.full_path(&path))
+            Ok(path)
         })
     }
 }

@@ -25,7 +25,7 @@ use ringlog_io::{Files, World};
 use ringlog_log::plan::Limits;
 use ringlog_metrics::dirs::{DirShare, LogDir, LogDirs};
 use ringlog_metrics::{Gauge, ShardMetrics};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,11 +130,6 @@ impl Engine {
 
     pub(super) fn log_dir(&self) -> &LogDir {
         &self.dirs.all()[self.index]
-    }
-
-    /// The path of a file for a message, which has to name the disk.
-    pub(super) fn full_path(&self, path: &Path) -> PathBuf {
-        Path::new(self.log_dir().path()).join(path).components().collect()
     }
 
     /// This shard's figures for the directory.

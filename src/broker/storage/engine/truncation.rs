@@ -163,7 +163,7 @@ impl TruncationRun {
         let (engine, key) = (&self.engine, self.key);
         engine.until_durable(key).await;
         if !engine.is_durable(key) {
-            return Err(IoError::NoSpace(engine.full_path(&engine.dir_of(key))).into());
+            return Err(IoError::NoSpace(engine.dir_of(key)).into());
         }
         let Some((claim, status)) =
             engine.logs.with(key, |log| (log.prepare_truncation(), log.status().clone()))
