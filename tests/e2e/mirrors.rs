@@ -50,6 +50,9 @@ fn a_promoted_topic_takes_writes_and_late_records_of_the_source_are_reported() {
     assert!(copy.refused("mirror verify m").contains("only the source has the offsets 2 to 2"));
     let is_reported = || status(&copy)["findings"].to_string().contains("came after the copy had ended");
     wait_for("the late record is reported", || is_reported().then_some(()));
+    source.expect("topic alter t --partitions 2 --yes", "");
+    let is_reported = || status(&copy)["findings"].to_string().contains("has added 1 partition");
+    wait_for("the late partition is reported", || is_reported().then_some(()));
     copy.expect("mirror delete m", "");
     assert!(copy.expect("topic describe t", "").contains("30d"));
 }
@@ -127,4 +130,17 @@ fn a_reversal_names_the_records_that_it_cuts_and_refuses_the_wrong_direction() {
     assert_eq!(new.json(&reverse(&old))["cuts"], json!([]));
     old.expect("produce t", "five\n");
     wait_for("the standby", || (status(&new)["partitions"][0]["copied_end"] == 5).then_some(()));
+}
+
+#[test]
+fn a_replay_on_the_standby_changes_nothing() {
+    let (source, copy) = pair("mirror-replay");
+    source.expect("config alter --topic t --set errors.deadletterqueue.group.enable=true", "");
+    source.expect("config alter --group w --set share.auto.offset.reset=earliest --set errors.deadletterqueue.topic.name=t", "");
+    source.expect("consume t --share w -n 1", "");
+    wait_for("the group is copied", || copy.run("group letters w", "").status.success().then_some(()));
+    for command in ["group replay w", "group skip-letters w t:0@0"] {
+        assert!(copy.refused(command).contains("t is a copy of the mirror m"), "{command}");
+    }
+    assert!(!copy.expect("group list", "").contains("w.replay"));
 }

@@ -2,7 +2,8 @@
 
 use super::{Operation, Outcome, Place, Recipient, Refusal, Reply, api, by_topic, per_topic};
 use bytes::Bytes;
-use ringlog_base::SortedMap;
+use ringlog_base::{SortedMap, plural};
+use ringlog_wire::generated::MetadataResponse;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -106,6 +107,19 @@ impl Member {
             .iter()
             .flat_map(|(topic, partitions)| partitions.iter().map(|index| (topic.clone(), *index)))
     }
+}
+
+/// Says why the lists of all brokers together lack groups, if they do. Only a client that may describe `__consumer_offsets` can tell.
+#[must_use]
+pub fn unlisted(metadata: &MetadataResponse) -> Option<String> {
+    let topic = metadata.topics.iter().find(|it| it.name.as_deref() == Some("__consumer_offsets"))?;
+    let count = topic.partitions.iter().filter(|it| it.leader_id < 0).count();
+    (count > 0).then(|| {
+        format!(
+            "the groups in {} of __consumer_offsets are unknown, for lack of a leader",
+            plural(count, "partition")
+        )
+    })
 }
 
 /// The groups that a broker coordinates.

@@ -26,6 +26,14 @@ pub fn metadata(names: Option<&[String]>) -> Operation<MetadataResponse> {
 pub struct Storage(pub(crate) SortedMap<String, TopicStorage>);
 
 impl Storage {
+    /// Says why the position in a topic of dead letters must not change here. The mirror would no longer copy it.
+    #[must_use]
+    pub fn replay_obstacle(&self, topic: &str) -> Option<String> {
+        self.mirror(topic).map(|mirror| {
+            format!("{topic} is a copy of the mirror {mirror}; use the source, or promote the copy first")
+        })
+    }
+
     /// The mirror that copies a topic, until the topic is promoted.
     #[must_use]
     pub fn mirror(&self, topic: &str) -> Option<&str> {

@@ -39,7 +39,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
             ),
             false => Kind::MirrorFault.warning(
                 format!("The mirror {mirror} has a problem with {subjects}: {why}."),
-                "The copy lacks something that the source has. The mirror keeps trying.",
+                "The copy lacks something that the source has. The mirror keeps trying, except for promoted topics.",
                 status,
             ),
         });

@@ -218,3 +218,23 @@ pub fn find_late_records(
         }
     }
 }
+
+/// Reports the promoted topics to which the source has added partitions.
+pub fn find_late_partitions(
+    cluster: &ClusterState,
+    topics: &[TopicId],
+    source: &SourceView,
+    findings: &mut Findings,
+) {
+    for topic in topics.iter().filter_map(|id| cluster.topic_by_id(*id)) {
+        let copied = partitions(cluster, &[topic.id]).count();
+        if let Some(late) = source.topic(&topic.name, topic.id).ok().filter(|it| it.partitions.len() > copied)
+        {
+            let text = format!(
+                "the source has added {} after the copy had ended",
+                plural(late.partitions.len() - copied, "partition")
+            );
+            findings.error(subject(&topic.name), text);
+        }
+    }
+}

@@ -10,12 +10,15 @@ use ringlog_wire::generated::MetadataResponse;
 pub struct SourceView {
     pub brokers: Addresses,
     pub topics: SortedMap<Str, TopicView>,
+    /// See `groups::unlisted`. Only a view of all topics can tell.
+    pub unlisted_groups: Option<String>,
 }
 
 impl From<MetadataResponse> for SourceView {
     fn from(response: MetadataResponse) -> Self {
+        let unlisted_groups = ringlog_admin::groups::unlisted(&response);
         let Topology { brokers, topics, .. } = response.into();
-        SourceView { brokers, topics }
+        SourceView { brokers, topics, unlisted_groups }
     }
 }
 

@@ -125,6 +125,9 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
     if name.is_empty() {
         return Err(Problem::Request(format!("{group} has no topic for dead letters.")));
     }
+    if let Some(why) = cluster.run(ringlog_admin::topics::storage(Some(&name)))?.replay_obstacle(&name) {
+        return Err(Problem::Request(format!("Nothing was changed: {why}.")));
+    }
     let [starts, ends] = offsets(cluster, &find(cluster, &name)?, ReadUncommitted, [EARLIEST, LATEST])?;
     let replayed = cluster.run(shares::replay_positions(&position_group(group), &name))?;
     let topics = cluster.run(shares::positions(group, 0))?.into_iter().map(|((topic, _), _)| topic).collect();

@@ -290,8 +290,9 @@ impl Job<'_> {
         .await?;
         if !mirror.rules.groups.is_empty() {
             let selection = survey::selection(world, mirror).await.map_err(Problem::passing)?;
+            let whole = source.view(None, None).await?;
             let listed =
-                groups::list(&mut source, (&seen.view, &selection), Stored::new(), &mut self.findings).await;
+                groups::list(&mut source, (&whole, &selection), Stored::new(), &mut self.findings).await;
             let ends = CopiedEnds::new(&self.node.view().read(), topics, &seen.view, &seen.reports);
             self.response.groups = Vec::from_iter(
                 groups::copy(

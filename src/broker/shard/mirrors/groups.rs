@@ -57,6 +57,7 @@ pub(super) async fn list(
     findings: &mut Findings,
 ) -> Vec<SourceGroup> {
     let mut found = SortedMap::new();
+    view.unlisted_groups.iter().for_each(|why| findings.error("groups", why.clone()));
     for &coordinator in view.brokers.keys() {
         let listed = source.run(Some(coordinator), &groups::list(coordinator)).await;
         let mut listed = listed.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();

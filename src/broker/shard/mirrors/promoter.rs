@@ -133,9 +133,7 @@ impl Promoter {
         supervisor.follow_topics(&mut self.source, &self.selection, Among::Named(&names), findings).await?;
         supervisor.follow_acls(&mut self.source, findings).await;
         let ends = CopiedEnds::new(&node.view().read(), &topics, &seen.view, &seen.reports);
-        supervisor
-            .copy_groups(&mut self.source, (&seen.view, &self.selection), (&ends, Round::Rehearsal), findings)
-            .await;
+        supervisor.copy_groups(&mut self.source, &self.selection, (&ends, Round::Rehearsal), findings).await;
         // The steps above have taken time, in which the source must not have changed either.
         let last = observe(&mut self.source, (mirror, &topics), (stillness, quiet), findings).await?;
         if supervisor.permits(&self.selection, findings).await
@@ -177,9 +175,7 @@ impl Promoter {
                 "it no longer shows all topics, so their last offsets can't be read; fail them over",
             );
         }
-        supervisor
-            .copy_groups(&mut self.source, (&view, &self.selection), (&ends, Round::Last), findings)
-            .await;
+        supervisor.copy_groups(&mut self.source, &self.selection, (&ends, Round::Last), findings).await;
         if supervisor.permits(&self.selection, findings).await {
             open(supervisor, topics, false).await;
         }

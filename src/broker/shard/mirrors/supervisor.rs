@@ -304,6 +304,7 @@ impl Supervisor {
         promoted.retain(|id| !self.node.view().read().topic_by_id(*id).is_some_and(is_copied_back));
         let ends = source.ends_of(&view, &promoted).await;
         promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
+        promotion::find_late_partitions(&self.node.view().read(), &promoted, &view, findings);
         earlier.reports = Some(reports);
         Ok(evidence)
     }
@@ -363,7 +364,7 @@ impl Supervisor {
     pub(super) async fn copy_groups(
         &self,
         source: &mut Source,
-        (view, selection): (&SourceView, &Selection),
+        selection: &Selection,
         (ends, round): (&CopiedEnds, Round),
         findings: &mut Findings,
     ) {
@@ -374,6 +375,11 @@ impl Supervisor {
         if !is_complete {
             return findings.error("groups", "not all their coordinators here answer");
         }
+        // Only a view of all topics shows whether each group has a coordinator.
+        let view = &match source.view(None, None).await {
+            Ok(whole) => whole,
+            Err(problem) => return findings.error("groups", problem.text),
+        };
         let listed = groups::list(source, (view, selection), stored, findings).await;
         groups::copy(source, (view, selection), listed, (ends, Delivery::direct(round)), findings).await;
     }

@@ -1,6 +1,6 @@
 //! ListGroups (key 16), versions 0 to 5: lists the groups that this broker coordinates, filtered by state and type.
 //! While a coordinator loads its log the response is error 14, because clients would take an incomplete list for a
-//! complete one. There are no deviations from Apache Kafka.
+//! complete one. For the same reason it is error 15 while the broker leads a log that it can't open.
 
 use super::{Api, Context, Plan};
 use crate::steps::{self, WhenFull};
@@ -33,13 +33,17 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             let op = GroupOp::List { states: states.clone(), types: types.clone() };
             Ok(GroupCall { partition: *partition, op })
         },
-        |context, _, reply, entries| match reply {
+        |context, partition, reply, entries| match reply {
             GroupReply::Listed(groups) => {
                 // A client that may describe the cluster sees all groups.
                 let sees_all = context.may_use_cluster(AclOperation::Describe);
                 let may_see = |id: &str| context.would_allow(AclOperation::Describe, ResourceType::Group, id);
                 let seen = groups.iter().filter(|group| sees_all || may_see(&group.group_id));
                 seen.for_each(|group| entries.push(group));
+            }
+            // The log isn't open, and no other broker lists its groups.
+            GroupReply::Failed(ErrorCode::NotCoordinator) if context.leads(*partition) => {
+                entries.fail(ErrorCode::CoordinatorNotAvailable)
             }
             // The partition has moved to another broker, which lists its groups.
             GroupReply::Failed(ErrorCode::NotCoordinator) => {}

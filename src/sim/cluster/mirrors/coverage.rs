@@ -1,12 +1,16 @@
 //! Topics and groups that a mirror selects, but doesn't copy. No takeover succeeds until they are accepted by name.
 
-use super::histories::{place, run};
-use super::{EVENTS, MIRROR, Pair};
+use super::histories::{LAYOUT, place, run};
+use super::{EVENTS, MIRROR, Pair, run_pair};
 use crate::broker::ProcessEnd;
+use crate::cluster::ClusterLayout;
 use crate::cluster::caller::{Caller, To};
 use crate::cluster::writer::{Producer, commit, committed, delete_records};
+use crate::exec::Exec;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::{groups, topics};
+use ringlog_base::{NodeId, PartitionIndex};
+use ringlog_cluster::{Command, Reassignment};
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::AlterMirrorRequest;
 use std::time::Duration;
@@ -116,6 +120,40 @@ fn a_position_and_a_purge_wait_for_the_results_in_other_topics() {
             assert_eq!(after(15, &mut here).await, (0, 0));
             pair.alter(of_results(Action::Resume)).await;
             assert_eq!(after(10, &mut here).await, (1, 0));
+        });
+    });
+}
+
+#[test]
+fn groups_without_a_coordinator_at_the_source_prevent_the_promotion() {
+    Seeds::new(1, 6).run(|seed| {
+        run_pair(&Exec::new(seed), [ClusterLayout { factor: 1, ..LAYOUT }, LAYOUT], async |pair| {
+            let mut source = Caller::new(&pair.source);
+            pair.create_topic(EVENTS, 1, &[]).await;
+            pair.create_mirror().await;
+            pair.wait_until_copied(&place()).await;
+            pair.alter(Action::Pause.request(MIRROR)).await;
+            pair.source.exec.sleep(Duration::from_secs(10)).await;
+            commit(&mut source, "g", &place(), 0).await;
+            let coordinator = source.topic("__consumer_offsets").await.partitions[0].leader_id;
+            let other = Some(vec![NodeId(3 - coordinator)]);
+            let moves =
+                vec![Reassignment { topic: EVENTS.into(), partition: PartitionIndex(0), replicas: other }];
+            let shard = pair.source.nodes[0].first_shard().expect("the broker runs");
+            shard.command(Command::Reassign { moves, factor_may_change: false }).await;
+            pair.source.exec.sleep(Duration::from_secs(10)).await;
+            let node = pair.source.nodes.iter().find(|it| it.id() == coordinator).expect("it is a node");
+            node.end(ProcessEnd::Stop).await;
+            pair.alter(Action::Resume.request(MIRROR)).await;
+            pair.until("the groups are missed", |it| {
+                it.findings.iter().any(|it| it.text.contains("lack of a leader"))
+            })
+            .await;
+            assert!(!takes_over(&pair, Action::Promote.request(MIRROR), &[]).await);
+            node.launch();
+            pair.source.exec.sleep(Duration::from_secs(20)).await;
+            assert!(takes_over(&pair, Action::Promote.request(MIRROR), &[]).await);
+            assert_eq!(committed(&mut Caller::new(&pair.copy), "g").await[&place()].0, 0);
         });
     });
 }

@@ -88,6 +88,12 @@ async fn progress(session: &mut Session, group: &str) -> Result<Progress, Client
     Ok(places.iter().map(of).collect())
 }
 
+async fn refuse_copy(session: &mut Session, progress: &Progress) -> Result<(), ClientError> {
+    let Some((topic, _)) = progress.keys().next() else { return Ok(()) };
+    let obstacle = session.storage(Some(topic)).await?.replay_obstacle(topic);
+    obstacle.map_or(Ok(()), |why| Err(ClientError::Missing { what: "nothing was changed", why }))
+}
+
 fn plan(group: &str, records: &[Choice], letters_max: u64) -> Replay {
     let chosen = records.iter().map(|it| (it.clone(), false)).collect();
     Replay {
@@ -136,6 +142,7 @@ pub(super) async fn list(session: &mut Session, flags: &ListLetters) -> Result<R
 pub(super) async fn skip(session: &mut Session, flags: &SkipLetters) -> Result<Report, ClientError> {
     let group = &flags.group;
     let before = progress(session, group).await?;
+    refuse_copy(session, &before).await?;
     let (mut after, mut losses) = (before.clone(), Vec::new());
     for choice in &flags.letters {
         if before.iter().all(|(place, (_, end))| choice.within(place, *end).is_none_or(|it| it.is_empty())) {
@@ -163,6 +170,7 @@ pub(super) async fn skip(session: &mut Session, flags: &SkipLetters) -> Result<R
 pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Result<Report, ClientError> {
     let group = &flags.group;
     let progress = progress(session, group).await?;
+    refuse_copy(session, &progress).await?;
     let mut plan = plan(group, &flags.records, flags.limit.unwrap_or(u64::MAX));
     plan.topics = share::positions(session, group, 0).await?.into_keys().map(|(topic, _)| topic).collect();
     if let Some(name) = &flags.to {

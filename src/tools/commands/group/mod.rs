@@ -213,7 +213,8 @@ async fn standings(
 }
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
-    let (mut groups, mut problems) = (Vec::new(), Vec::new());
+    let (mut groups, mut problems) =
+        (Vec::new(), Vec::from_iter(groups::unlisted(&session.metadata(None).await?)));
     for (id, listed) in session.run_each(groups::list).await? {
         let mut is_answering = true;
         // The requests reuse the connection to the coordinator, because a cluster may have thousands of groups.

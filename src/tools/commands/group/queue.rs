@@ -174,7 +174,11 @@ pub(super) async fn change(
         steps.push(action.step(choice));
     }
     let (confirm, fact, kind) = match action {
-        RecordAction::Release => (flags.confirm.without_loss(), "released", "held or delayed"),
+        RecordAction::Release => (
+            flags.confirm.without_loss(),
+            "released",
+            "held or delayed among those that the group has reached",
+        ),
         RecordAction::Remove => (flags.confirm.clone(), "removed", "unfinished"),
     };
     if let Some(preview) = confirm.review(session, &format!("group {group}"), &steps).await? {

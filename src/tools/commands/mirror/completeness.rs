@@ -114,6 +114,9 @@ impl Completeness<'_> {
         if topics.is_empty() || mirror.group_pattern.is_empty() {
             return Ok((0, differences));
         }
+        if let Some(why) = groups::unlisted(&self.source.metadata(None).await?) {
+            return Err(ClientError::Missing { what: "the source", why });
+        }
         for (_, listed) in self.source.run_each(groups::list).await? {
             for group in listed? {
                 let name = &group.group_id;
