@@ -1,7 +1,9 @@
 //! `ringlog cluster erase` and `give-up`, judged by the files of a real broker.
 
-use crate::broker::{TestDir, wait_for};
+use crate::broker::{Launch, TestDir, wait_for};
 use crate::commands::Cluster;
+use ringlog_base::ErrorCode;
+use ringlog_wire::generated::{ListGroupsRequest, ListGroupsResponse};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -63,4 +65,34 @@ fn only_the_operator_gives_up_the_records_of_a_missing_file() {
     assert!(doctor().contains("Records are lost: offsets 0 to 1 of t-0"));
     cluster.expect("produce t", "three\n");
     assert_eq!(cluster.expect("consume t --stop-at-end", ""), "three\n");
+}
+
+#[test]
+fn no_list_passes_for_complete_while_a_log_of_groups_is_missing() {
+    let scratch = TestDir::new("missing-groups");
+    let one_partition = |launch: Launch| launch.set("offsets.topic.num.partitions", 1);
+    let (dir, cluster) = (scratch.0.clone(), Cluster::start_in(scratch, &one_partition));
+    cluster.expect("topic create t --partitions 1", "");
+    cluster.expect("produce t", "one\n");
+    cluster.expect(&format!("consume t --group {MARKER} --from earliest -n 1"), "");
+    let scratch = cluster.stop();
+    let folder = files_with_marker(&dir).into_iter().find(|it| it.extension().is_some_and(|it| it == "seg"));
+    let folder = folder.expect("a stop sorts a small journal").with_file_name("");
+    #[expect(clippy::disallowed_methods, reason = "the test takes a folder from a stopped broker")]
+    fs::rename(folder, dir.join("away")).expect("the folder exists");
+    let cluster = Cluster::start_in(scratch, &one_partition);
+    assert!(cluster.refused("cluster health").contains("1 of 2 partitions need attention"));
+    let listed: ListGroupsResponse =
+        cluster.broker.client().call((16, 0), &ListGroupsRequest::default()).expect("an answer");
+    assert_eq!(listed.error_code, ErrorCode::CoordinatorNotAvailable.code());
+}
+
+#[test]
+fn commands_that_erase_at_the_same_time_both_succeed() {
+    let cluster = Cluster::start("erase-twice");
+    let erase = || cluster.expect(&with_admin(&cluster, "cluster erase"), "");
+    std::thread::scope(|scope| {
+        scope.spawn(erase);
+        erase();
+    });
 }

@@ -18,6 +18,9 @@ pub struct StorageWork {
     pub logs: u64,
     pub offline: u64,
     pub offsets: u64,
+    /// The request to erase that a shard has, if any.
+    #[serde(default)]
+    pub request: Option<u64>,
     /// The request to erase that all shards have finished.
     pub erased: Option<u64>,
     pub bytes_left: u64,
@@ -40,6 +43,7 @@ impl StorageWork {
                 }
                 Condition::Erasure { shards, request, is_done, bytes_left, kept } => {
                     done.push(is_done.then_some(*request));
+                    sum.request = sum.request.or(Some(*request).filter(|it| *it != 0));
                     sum.is_complete = done.len() == usize::from(*shards);
                     sum.bytes_left = sum.bytes_left.saturating_add(*bytes_left);
                     sum.kept.extend_from_slice(kept);

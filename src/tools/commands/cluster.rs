@@ -3,6 +3,7 @@
 use super::activity::AdminFlags;
 use super::advice::explain;
 use super::confirm::counted;
+use super::contents::{partitions_of, topic_name};
 use super::doctor;
 use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
@@ -16,12 +17,17 @@ use super::version::{self, Version};
 use super::voters::{self, Voters};
 use clap::Subcommand;
 use ringlog_admin::cluster::{self, Disks};
-use ringlog_admin::quorum;
-use ringlog_base::SortedMap;
+use ringlog_admin::{Place, quorum};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::DiskUse;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::describe_quorum_response::ReplicaState;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
+use std::time::Duration;
+
+/// The time that `health` gives a leader to open a log.
+const OPENING_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -135,7 +141,13 @@ async fn health(session: &mut Session) -> Result<Report, ClientError> {
         }
     }
     let partitions: usize = answer.topics.iter().map(|topic| topic.partitions.len()).sum();
-    let unhealthy = unhealthy_table(&answer);
+    let mut closed = closed_logs(session, &answer).await?;
+    if !closed.is_empty() {
+        // The leader of a new partition may be about to open its log.
+        session.world.sleep(OPENING_TIME).await;
+        closed = closed_logs(session, &answer).await?;
+    }
+    let unhealthy = unhealthy_table(&answer, &closed);
     if !unhealthy.rows.is_empty() {
         problems.push(format!("{} of {partitions} partitions need attention", unhealthy.rows.len()));
     }
@@ -153,14 +165,34 @@ async fn health(session: &mut Session) -> Result<Report, ClientError> {
     Ok(Report { problems, ..report })
 }
 
-/// The partitions that have no leader, or a replica that isn't in sync.
-fn unhealthy_table(answer: &MetadataResponse) -> Table {
+/// The partitions whose leader reports no log, as while it waits for a missing file. Brokers that don't answer are left out.
+async fn closed_logs(
+    session: &mut Session,
+    answer: &MetadataResponse,
+) -> Result<SortedSet<Place>, ClientError> {
+    let (partitions, mut closed) = (partitions_of(&answer.topics), SortedSet::new());
+    for (id, disks) in session.run_each(|id| cluster::disks(id, None)).await? {
+        // Old versions of DescribeLogDirs refuse with an empty list.
+        let Some(disks) = disks.ok().filter(|it| !it.0.is_empty()) else { continue };
+        let open: SortedSet<_> = disks.replicas().map(|(topic, index, _)| (topic, index)).collect();
+        let lacking = partitions
+            .iter()
+            .filter(|((topic, index), it)| it.leader_id == id && !open.contains(&(topic.as_str(), *index)));
+        closed.extend(lacking.map(|(place, _)| place.clone()));
+    }
+    Ok(closed)
+}
+
+/// The partitions that have no leader or no open log, or a replica that isn't in sync.
+fn unhealthy_table(answer: &MetadataResponse, closed: &SortedSet<Place>) -> Table {
     let columns = &["topic", "partition", "problem", "leader", "replicas", "in sync"];
     let mut table = Table::new("unhealthy partitions", columns);
     for topic in &answer.topics {
         for partition in &topic.partitions {
             let problem = if partition.leader_id < 0 {
                 "no leader"
+            } else if closed.contains(&(topic_name(topic), partition.partition_index)) {
+                "log offline"
             } else if partition.isr_nodes.len() < partition.replica_nodes.len() {
                 "under-replicated"
             } else {
@@ -368,7 +400,10 @@ mod tests {
         };
         let partitions = vec![partition(0, 1, &[1, 2]), partition(1, 1, &[1]), partition(2, -1, &[])];
         let topic = MetadataResponseTopic { name: Some("t".into()), partitions, ..Default::default() };
-        let table = unhealthy_table(&MetadataResponse { topics: vec![topic], ..MetadataResponse::default() });
+        let table = unhealthy_table(
+            &MetadataResponse { topics: vec![topic], ..MetadataResponse::default() },
+            &SortedSet::new(),
+        );
         let problems: Vec<String> = table.rows.iter().map(|row| format!("{} {}", row[1], row[2])).collect();
         assert_eq!(problems, ["1 under-replicated", "2 no leader"]);
     }

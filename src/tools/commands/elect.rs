@@ -126,7 +126,9 @@ async fn unclean_losses(
     }
     let (sizes, mut losses) = (session.replica_sizes().await?, Vec::new());
     for (place, partition) in partitions_of(topics) {
-        let size = |id: &i32| sizes.of_replica(&place, *id).map_or_else(|| "unknown".to_owned(), size_text);
+        let size = |id: &i32| {
+            sizes.of_replica(&place, *id).map_or_else(|| "missing or unknown log".to_owned(), size_text)
+        };
         let running = partition.replica_nodes.iter().filter(|id| brokers.contains_key(id));
         let running: Vec<String> = running.map(|id| format!("{} on broker {id}", size(id))).collect();
         if !running.is_empty() {
@@ -141,7 +143,10 @@ async fn unclean_losses(
     let count = counted(losses.len(), "partition");
     losses.insert(
         0,
-        format!("records that only stopped brokers have, in {count} of {}:", named("topic", &names)),
+        format!(
+            "records that only stopped brokers or missing disks have, in {count} of {}:",
+            named("topic", &names)
+        ),
     );
     Ok(losses)
 }

@@ -22,6 +22,9 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// A command stops waiting when the reports haven't changed for this long. A broker can restart in that time.
 const STALL_MAX: Duration = Duration::from_mins(2);
 
+/// How often `erase` repeats a request that another command has removed.
+const ATTEMPTS_MAX: u32 = 10;
+
 /// The arguments of `ringlog cluster erase`.
 #[derive(Clone, Debug, Args)]
 pub struct Erase {
@@ -121,11 +124,22 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
     if asked.is_empty() {
         return Ok(Report { problems, ..Report::default() });
     }
-    let is_done = |it: &StorageWork| it.erased == Some(request);
-    follow(session, &command.admin, &mut asked, &is_done, |it| {
-        format!("{} of journal files left", bytes_left(it))
-    })
-    .await;
+    // Another command may replace the request. Its result counts too, unless it is from before this command began.
+    let earlier: Vec<u64> = all.values().filter_map(|it| it.request).collect();
+    let is_done = |it: &StorageWork| it.erased.is_some_and(|done| done != 0 && !earlier.contains(&done));
+    let is_withdrawn = |it: &StorageWork| it.is_complete && it.request.is_none();
+    for _ in 0..ATTEMPTS_MAX {
+        let describe = |it: &StorageWork| format!("{} of journal files left", bytes_left(it));
+        follow(session, &command.admin, &mut asked, &|it| is_done(it) || is_withdrawn(it), describe).await;
+        if !asked.values().any(is_withdrawn) {
+            break;
+        }
+        // The other command has finished between two looks, and has removed the request.
+        for (id, work) in asked.iter_mut().filter(|(_, it)| is_withdrawn(it)) {
+            set(session, *id, ERASE_KEY, Some(request.to_string())).await?;
+            *work = StorageWork::default();
+        }
+    }
     let mut table = Table::new("brokers", &["broker", "erased", "left bytes"]);
     for (id, work) in asked {
         let left = if work.is_complete { bytes_left(&work) } else { Cell::Missing };
