@@ -267,6 +267,7 @@ impl SimNode {
         let tables = ShardTables::default();
         let dir = |((volume, is_new), load): (&(Rc<Volume>, bool), &SharedDisk)| DirSetup {
             files: Rc::new(volume.disk.clone()),
+            path: ".".into(),
             disk: load.clone(),
             is_new: *is_new,
         };

@@ -5,7 +5,7 @@ use super::disk::Disk;
 use super::exec::Exec;
 use ringlog_io::FlushScope;
 use ringlog_log::dirs::{Found, Membership, admit};
-use ringlog_metrics::dirs::LogDirs;
+use ringlog_metrics::dirs::{Absence, LogDirs};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -57,19 +57,15 @@ pub(super) fn mount(exec: &Exec, volumes: &[Option<Rc<Volume>>], shards: u16) ->
     };
     let paths: Vec<_> =
         volumes.iter().enumerate().map(|(index, it)| (mount_point(index), content(it))).collect();
-    let (members, offline, lacks_former_dir): (Vec<(usize, Option<Membership>)>, _, _) = match &paths[..] {
-        [(_, Found::Empty { .. } | Found::Used(None))] => (vec![(0, None)], Vec::new(), false),
+    let (members, offline, absence): (Vec<(usize, Option<Membership>)>, _, _) = match &paths[..] {
+        [(_, Found::Empty { .. } | Found::Used(None))] => (vec![(0, None)], Vec::new(), Absence::None),
         _ => {
             let it = admit(&paths, &mut || exec.below(u64::MAX)).expect("the node can start");
-            (
-                it.used.into_iter().map(|(index, own)| (index, Some(own))).collect(),
-                it.offline,
-                it.lacks_former_dir,
-            )
+            (it.used.into_iter().map(|(index, own)| (index, Some(own))).collect(), it.offline, it.absence)
         }
     };
     let indexes = members.iter().map(|it| it.0).chain(offline.iter().map(|it| it.0));
-    let state = LogDirs::new(&indexes.map(mount_point).collect::<Vec<_>>(), shards, lacks_former_dir);
+    let state = LogDirs::new(&indexes.map(mount_point).collect::<Vec<_>>(), shards, absence);
     state.all()[members.len()..].iter().zip(offline).for_each(|(dir, (_, why))| dir.fail(why));
     let (mut used, mut was_clean) = (Vec::new(), true);
     for (index, membership) in members {

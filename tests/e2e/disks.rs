@@ -65,7 +65,28 @@ fn an_empty_mount_point_stays_unused_and_swapped_disks_do_no_harm() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test takes a folder from a stopped broker")]
+#[expect(clippy::disallowed_methods, reason = "the test unmounts the disks of a stopped broker")]
+fn a_single_broker_does_not_choose_between_disks_that_have_run_without_each_other() {
+    let mut scratch = start(TestDir::new("disks-fork"), &["a", "b"]).stop();
+    for (missing, topic) in [("a", "on-b"), ("b", "on-a")] {
+        let [place, away] = [missing, "away"].map(|name| scratch.0.join(name));
+        fs::rename(&place, &away).expect("the folder exists");
+        let cluster = start(scratch, &["a", "b"]);
+        cluster.expect(&format!("topic create {topic}"), "");
+        scratch = cluster.stop();
+        fs::rename(&away, &place).expect("the folder exists");
+    }
+    let launch = Launch::new(&scratch).set("log.dirs", format!("{0}/a,{0}/b", scratch.0.display()));
+    assert!(!launch.spawn().wait().expect("it ends").success());
+    assert!(launch.output().contains("has run with each of them"), "{}", launch.output());
+    for name in ["a/metadata.journal", "a/metadata.journal.copy"] {
+        fs::remove_file(scratch.0.join(name)).expect("the file exists");
+    }
+    let topics = start(scratch, &["a", "b"]).expect("topic list", "");
+    assert!(topics.contains("on-b") && !topics.contains("on-a"), "{topics}");
+}
+
+#[test]
 fn log_verify_reads_all_disks_and_misses_only_what_none_of_them_has() {
     let cluster = start(TestDir::new("disks-verify"), &["a", "b"]);
     fill(&cluster);

@@ -9,7 +9,7 @@ use crate::data_dir::{
 use ringlog_base::BrokerEpoch;
 use ringlog_conf::BrokerConf;
 use ringlog_log::dirs::{Admission, Found, Membership, admit};
-use ringlog_metrics::dirs::LogDirs;
+use ringlog_metrics::dirs::{Absence, LogDirs};
 use ringlog_rt::{probe_direct_io, random_secret, spawn_helper};
 use ringlog_shard::{RESERVE_FILE, RESERVE_STEP_BYTES};
 use std::path::Path;
@@ -41,10 +41,10 @@ impl NodeDirs {
             && read_membership(Path::new(only)).is_none()
         {
             let used = vec![open(only, conf.cluster_id.as_deref())?];
-            return Ok(NodeDirs { used, state: LogDirs::new(&conf.log_dirs, shards, false) });
+            return Ok(NodeDirs { used, state: LogDirs::new(&conf.log_dirs, shards, Absence::None) });
         }
         let mut new_id = || u64::from_le_bytes(random_secret().as_chunks().0[0]);
-        let Admission { used: members, offline, lacks_former_dir } = admit(&probe_all(conf)?, &mut new_id)?;
+        let Admission { used: members, offline, absence } = admit(&probe_all(conf)?, &mut new_id)?;
         let (path, mut used) = (|index: usize| conf.log_dirs[index].as_str(), Vec::<DataDir>::new());
         let known_id = members.iter().find_map(|(index, _)| cluster_id_of(path(*index), conf.node_id));
         for (index, _) in &members {
@@ -62,11 +62,8 @@ impl NodeDirs {
             write_membership(&dir.path, membership)?;
         }
         let indexes = members.iter().map(|(index, _)| *index).chain(offline.iter().map(|(index, _)| *index));
-        let state = LogDirs::new(
-            &indexes.map(|index| path(index).to_owned()).collect::<Vec<_>>(),
-            shards,
-            lacks_former_dir,
-        );
+        let state =
+            LogDirs::new(&indexes.map(|index| path(index).to_owned()).collect::<Vec<_>>(), shards, absence);
         for (dir, (_, why)) in state.all()[used.len()..].iter().zip(offline) {
             tracing::error!(dir = dir.path(), why, "a log directory is offline");
             dir.fail(why);
@@ -89,6 +86,11 @@ impl NodeDirs {
     pub(crate) fn was_clean(&self) -> bool {
         let epoch = self.old().next().and_then(|dir| dir.clean_epoch);
         self.old().all(|dir| dir.was_clean && dir.clean_epoch == epoch)
+    }
+
+    /// Whether the last process has crashed. A directory that returns comes last, and only knows of an earlier process.
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.old().next().is_some_and(|dir| !dir.was_clean)
     }
 
     pub(crate) fn clean_epoch(&self) -> Option<BrokerEpoch> {

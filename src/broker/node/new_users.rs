@@ -5,7 +5,7 @@
 
 use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_io::{Files, IoError, Runtime};
+use ringlog_io::{Files, IoError};
 use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use ringlog_wire::{DecodeError, Reader, Writer};
@@ -45,8 +45,9 @@ fn decode(mut reader: Reader, is_allowed: fn(&Command) -> bool) -> Result<Vec<Co
 
 /// Applies the waiting changes of users, and later changes as they arrive. Returns when the waiting changes are in the
 /// metadata, so that the new users can log in as soon as clients are accepted.
-pub(super) async fn begin(shard: &Shard, world: &RtWorld) {
-    let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: SortedSet::new() };
+pub(super) async fn begin(shard: &Shard, world: &RtWorld, files: Files) {
+    let mut folder =
+        Folder { shard: shard.clone(), world: world.clone(), files, unreadable: SortedSet::new() };
     folder.take_over().await;
     world.spawn(async move {
         loop {
@@ -68,13 +69,14 @@ enum Outcome {
 struct Folder {
     shard: Shard,
     world: RtWorld,
+    files: Files,
     /// Unreadable files that were already logged and aren't retried.
     unreadable: SortedSet<String>,
 }
 
 impl Folder {
     async fn take_over(&mut self) {
-        let files = self.world.files().clone();
+        let files = self.files.clone();
         // Usually the folder doesn't exist.
         let Ok(names) = files.list(Path::new(FOLDER)).await else { return };
         for name in names {

@@ -4,7 +4,7 @@ use crate::new_users;
 use futures_lite::future::poll_once;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome, TierCommand};
-use ringlog_io::{IoError, Runtime};
+use ringlog_io::{Files, IoError};
 use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use std::path::Path;
@@ -22,8 +22,8 @@ pub fn was_used(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The text is for the operator. The broker must not go on as a part of an empty cluster.
-pub(super) async fn begin(shard: &Shard, world: &RtWorld) -> Result<(), String> {
-    let (files, path) = (world.files(), Path::new(FILE));
+pub(super) async fn begin(shard: &Shard, world: &RtWorld, files: &Files) -> Result<(), String> {
+    let path = Path::new(FILE);
     if let Err(IoError::NotFound(_)) = files.open(path).await {
         return Ok(());
     }

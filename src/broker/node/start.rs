@@ -89,6 +89,7 @@ struct ShardContext {
     /// Passes operators' queries to the shards.
     handle: Arc<Handle>,
     was_clean: bool,
+    has_crashed: bool,
     /// Stops all shards.
     stop: Stop,
     /// Why the process gave up joining the cluster, if it did.
@@ -153,7 +154,7 @@ impl Node {
         let shards = shard_count(&conf);
         let dirs = NodeDirs::open(&conf, shards)?;
         let paths: Vec<PathBuf> = dirs.used.iter().map(|dir| dir.path.clone()).collect();
-        // Commands look for the socket and leave new users in the first entry of `log.dirs`, whatever disk is mounted there.
+        // Commands look for the socket in the first entry of `log.dirs`, whatever disk is mounted there.
         let is_used = |path: &&String| dirs.state.find(path).is_some_and(|index| index < dirs.used.len());
         conf.data_dir = conf.log_dirs.iter().find(is_used).expect("a directory is used").clone();
         let peer_secrets = read_peer_secrets(&conf)?;
@@ -174,6 +175,7 @@ impl Node {
             token_verifiers,
             clean_epoch: dirs.clean_epoch(),
             was_clean: dirs.was_clean(),
+            has_crashed: dirs.has_crashed(),
             clients,
             limiter,
             peers,
@@ -372,12 +374,12 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         mesh: Rc::new(mesh),
         conf: Rc::new(conf.clone()),
         node,
-        dirs: ctx
-            .disks
-            .iter()
-            .cloned()
-            .enumerate()
-            .map(|(index, (disk, is_new))| DirSetup { files: world.files_in(index), disk, is_new })
+        dirs: (0..)
+            .zip(ctx.disks.iter().cloned())
+            .map(|(index, (disk, is_new))| {
+                let path = std::path::absolute(&ctx.start_barrier.dirs[index]).unwrap_or_else(|_| ".".into());
+                DirSetup { files: world.files_in(index), path, disk, is_new }
+            })
             .collect(),
         cluster_id: ctx.cluster_id.clone(),
         peer_secrets: ctx.peer_secrets.clone(),
@@ -405,6 +407,19 @@ fn port_of(configured: u16, listeners: Option<&Listeners>) -> u16 {
     bound.unwrap_or(configured)
 }
 
+/// Carries out what `ringlog restore` and `ringlog user` have left in a directory. Its disk may have another mount point by now.
+async fn take_over_files(ctx: &ShardContext, world: &RtWorld, shard: &Shard) -> Result<(), String> {
+    let dirs = || (0..ctx.disks.len()).map(|index| world.files_in(index));
+    for files in dirs() {
+        crate::restore::begin(shard, world, &files).await?;
+    }
+    for files in dirs() {
+        // User changes that a shutdown interrupts here are applied at the next start.
+        or(new_users::begin(shard, world, files), world.stopping()).await;
+    }
+    Ok(())
+}
+
 async fn serve(
     ctx: &Arc<ShardContext>,
     id: ShardId,
@@ -415,8 +430,9 @@ async fn serve(
     if !ctx.start_barrier.wait(id, ctx.shards, world).await? {
         return Ok(ShardEnd::Early);
     }
+    let was_stopped = !ctx.has_crashed;
     let starts = match shard.is_first() && !ctx.is_new {
-        true => starts::record(&ctx.start_barrier.dirs[0], ctx.conf.node_id, world.wall_ms(), ctx.was_clean),
+        true => starts::record(&ctx.start_barrier.dirs[0], ctx.conf.node_id, world.wall_ms(), was_stopped),
         false => Vec::new(),
     };
     if let Some(peers) = &ctx.peers {
@@ -459,9 +475,7 @@ async fn serve(
             .map_or(Ok(if clean { ShardEnd::Clean(epoch) } else { ShardEnd::Unclean }), Err);
     }
     if shard.is_first() {
-        crate::restore::begin(&shard, world).await?;
-        // User changes that a shutdown interrupts here are applied at the next start.
-        or(new_users::begin(&shard, world), world.stopping()).await;
+        take_over_files(ctx, world, &shard).await?;
     }
     or(prepare_and_serve(ctx, id, world, &shard, &failure), world.stopping()).await;
     let lost = async {

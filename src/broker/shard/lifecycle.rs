@@ -25,7 +25,7 @@ use ringlog_shard_shares::Shares;
 use ringlog_shard_tiering::Tiering;
 use ringlog_storage::{DataDir, Reserve};
 use std::cell::RefCell;
-use std::path::PathBuf;
+
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -62,8 +62,7 @@ impl Shard {
     pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
         let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, tables, .. } = setup;
-        let open = |(index, DirSetup { files, disk, is_new })| {
-            let path = PathBuf::from(".");
+        let open = |(index, DirSetup { files, path, disk, is_new })| {
             let reserve = Reserve::new(world.clone(), files.clone(), &path, conf.journal_bytes);
             DataDir {
                 index,

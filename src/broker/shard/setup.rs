@@ -11,6 +11,7 @@ use ringlog_security::peers::PeerSecrets;
 use ringlog_shard_requests::TokenVerifiers;
 use ringlog_storage::SharedDisk;
 
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -39,8 +40,9 @@ pub struct ShardSetup {
 
 /// One log directory.
 pub struct DirSetup {
-    /// Its paths begin at the directory.
     pub files: Files,
+    /// The path of the directory for `files`. Errors and logs name files by it.
+    pub path: PathBuf,
     /// The use of the disk by all shards.
     pub disk: SharedDisk,
     /// No earlier process has had logs in the directory.

@@ -127,20 +127,29 @@ impl LogDir {
     }
 }
 
+/// Whether a node lacks a directory that it has once used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Absence {
+    None,
+    /// An earlier start has found it removed from `log.dirs`.
+    Old,
+    /// The last start may have used it.
+    Recent,
+}
+
 /// The log directories of a node. Those that were usable at the start come first.
 #[derive(Debug)]
 pub struct LogDirs {
     dirs: Box<[LogDir]>,
-    lacks_former_dir: bool,
+    absence: Absence,
     /// The directories that AlterReplicaLogDirs has named for replicas that the broker doesn't have yet. The owner of a
     /// partition is unknown before its topic exists, so no shard can keep these.
     wishes: Mutex<SortedMap<(String, i32), usize>>,
 }
 
 impl LogDirs {
-    /// `lacks_former_dir` says whether the node has ever used a directory that it doesn't use now.
     #[must_use]
-    pub fn new(paths: &[String], shards: u16, lacks_former_dir: bool) -> Arc<Self> {
+    pub fn new(paths: &[String], shards: u16, absence: Absence) -> Arc<Self> {
         let dir = |path: &String| LogDir {
             path: path.clone(),
             failure: OnceLock::new(),
@@ -148,11 +157,7 @@ impl LogDirs {
             usable_bytes: AtomicI64::new(-1),
             shares: (0..shards).map(|_| DirShare::default()).collect(),
         };
-        Arc::new(LogDirs {
-            dirs: paths.iter().map(dir).collect(),
-            lacks_former_dir,
-            wishes: Mutex::default(),
-        })
+        Arc::new(LogDirs { dirs: paths.iter().map(dir).collect(), absence, wishes: Mutex::default() })
     }
 
     #[must_use]
@@ -168,7 +173,13 @@ impl LogDirs {
     /// Whether a log that no directory has may be in a directory that the node can't see.
     #[must_use]
     pub fn may_lack_logs(&self) -> bool {
-        self.lacks_former_dir || self.is_any_offline()
+        self.absence != Absence::None || self.is_any_offline()
+    }
+
+    /// Whether a directory that the node can't see may have been used without the others, which then don't know of its logs.
+    #[must_use]
+    pub fn may_be_outdated(&self) -> bool {
+        self.absence == Absence::Recent || self.is_any_offline()
     }
 
     #[must_use]

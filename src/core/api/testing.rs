@@ -18,7 +18,7 @@ use ringlog_conf::loggers::LogLevels;
 use ringlog_conf::{AuthorizerSettings, BrokerConf, SaslSettings};
 use ringlog_group::call::{GroupCall, GroupReply, ReplyTo};
 use ringlog_group::{GroupCoordinator, GroupEffects, GroupEvent, GroupSettings, Now};
-use ringlog_metrics::dirs::LogDirs;
+use ringlog_metrics::dirs::{Absence, LogDirs};
 use ringlog_replica::call::{PartitionCall, PartitionReply, ReadReply};
 use ringlog_security::Principal;
 use ringlog_security::acl::{self, AclBinding, AclFilter, AclHost, AclOperation, PatternType, ResourceType};
@@ -570,7 +570,7 @@ fn read<T: Decode>(header: &RequestHeader, frame: &[Bytes]) -> T {
 
 /// Three directories, of which the last is offline.
 fn log_dirs() -> std::sync::Arc<LogDirs> {
-    let dirs = LogDirs::new(&["/data", "/more", "/broken"].map(str::to_owned), 1, false);
+    let dirs = LogDirs::new(&["/data", "/more", "/broken"].map(str::to_owned), 1, Absence::None);
     dirs.all()[0].set_space(1000, 400);
     dirs.all()[2].fail("I/O error".to_owned());
     dirs

@@ -5,6 +5,7 @@
 //! A single file can't reveal every fault: an outdated file looks valid, and an erased last frame looks like a torn
 //! write.
 
+use super::effects::LogEntry;
 use super::log_file::{Damage, HEAD_BYTES, LogContent, LogFileError, frame_at, read_log};
 use bytes::Bytes;
 use ringlog_base::NodeId;
@@ -27,6 +28,23 @@ impl MergedLog {
     pub fn rank(&self) -> impl Ord + use<> {
         let is_used = !self.frames.is_empty() || self.log.damage.is_some();
         (progress(&self.log), is_used, self.log.damage.is_none())
+    }
+
+    /// Whether this is the log of an only voter, and `other` has entries that it lacks. Such a voter never takes an entry
+    /// back, so each log has then been continued without the other. Entries that a snapshot has replaced can't be compared.
+    #[must_use]
+    pub fn has_diverged_from(&self, other: &MergedLog) -> bool {
+        let (own, other) = (&self.log, &other.log);
+        let first = own.snapshot.as_ref().map_or(0, |it| it.index) + 1;
+        let differs = |entry: &LogEntry| {
+            let at = entry.index.checked_sub(first).and_then(|at| usize::try_from(at).ok());
+            at.is_some_and(|at| own.entries.get(at) != Some(entry))
+        };
+        let is_alone = |log: &LogContent| log.newest_members().voters().count() == 1;
+        is_alone(own)
+            && is_alone(other)
+            && own.damage.is_none()
+            && (other.last() > own.last() || other.entries.iter().any(differs))
     }
 }
 

@@ -9,7 +9,7 @@ use crate::mounts::{Volume, mount_point};
 use crate::moves::{begin_move, locate, wait_for_moves};
 use crate::workload::{SimPartition, topic_name};
 use ringlog_base::{NodeId, SortedSet, TopicPartition};
-use ringlog_cluster::PartitionEntry;
+use ringlog_cluster::{Command, PartitionEntry, Reassignment};
 use ringlog_seeds::Seeds;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -271,20 +271,23 @@ fn a_disk_fails_during_a_move() {
 }
 
 #[test]
-fn a_disk_that_was_late_has_the_metadata_and_the_marks_when_the_other_one_is_lost() {
+fn a_disk_that_was_late_has_the_metadata_when_the_other_one_is_lost() {
     Seeds::new(2, 12).run(|seed| {
         run_scenario(seed, ClusterLayout { brokers: 1, factor: 1, min_isr: 1, ..LAYOUT }, async |cluster| {
             let (exec, node, late) = (&cluster.exec, &cluster.nodes[0], seed as usize % 2);
             node.add_disks(1);
             node.start().await;
             cluster.create_topic(0, 2).await;
-            node.disks()[late].inject_fault(0, DiskFault::Stalls);
-            for topic in 1..4 {
-                cluster.create_topic(topic, 2).await;
+            // The second hang follows so soon that the log isn't rewritten for it.
+            for (topics, millis) in [(1..3, 10_000), (3..4, 500)] {
+                node.disks()[late].inject_fault(0, DiskFault::Stalls);
+                for topic in topics {
+                    cluster.create_topic(topic, 2).await;
+                }
+                exec.sleep(Duration::from_millis(millis)).await;
+                node.clear_disk_fault();
+                exec.sleep(Duration::from_millis(500)).await;
             }
-            exec.sleep(Duration::from_secs(10)).await;
-            node.clear_disk_fault();
-            exec.sleep(Duration::from_millis(500)).await;
             let lost = node.disks()[1 - late].partitions();
             node.end_now(ProcessEnd::PowerCut);
             node.volumes.borrow_mut()[1 - late] = None;
@@ -293,5 +296,63 @@ fn a_disk_that_was_late_has_the_metadata_and_the_marks_when_the_other_one_is_los
             assert!(super::router::describe(&client, 3).await.is_some(), "the last topic is gone");
             assert!(node.logs().is_disjoint(&lost), "a log of the missing disk was created anew");
         });
+    });
+}
+
+/// Each disk in turn is the only one, so the first can't know of the logs and the metadata on the second.
+#[test]
+fn a_disk_that_was_away_does_not_vouch_for_one_that_is_missing_now() {
+    run(Seeds::new(2, 12), LAYOUT, async |scene| {
+        let (mut away, mut others) = (None, Vec::new());
+        scene.restart_with(scene.any_end(), |volumes| away = volumes[scene.index].take()).await;
+        scene.cluster.create_topic(1, 3).await;
+        let is_filled = async || scene.node.logs().len() + scene.on_disk.len() == PARTITIONS as usize + 3;
+        health::wait_until(&scene.cluster, "the new replicas have logs", is_filled).await;
+        scene
+            .restart_with(scene.any_end(), |volumes| {
+                others = std::mem::replace(volumes, vec![away, None, None])
+            })
+            .await;
+        assert_eq!(scene.node.logs(), scene.on_disk, "a log of a missing disk was created anew");
+        let bring_back = |volumes: &mut Vec<Option<_>>| {
+            others[scene.index] = volumes[0].take();
+            *volumes = others;
+        };
+        scene.restart_with(scene.any_end(), bring_back).await;
+    });
+}
+
+#[test]
+fn a_replica_that_leaves_and_returns_gets_no_second_log_beside_a_missing_disk() {
+    run(Seeds::new(1, 12), LAYOUT, async |scene| {
+        let (exec, me, mut away) = (&scene.cluster.exec, NodeId(scene.node.id()), None);
+        let key = *scene.on_disk.first().expect("the disk has a log");
+        let reassign = async |replicas: Vec<NodeId>| {
+            let moves = vec![Reassignment {
+                topic: topic_name(0).as_str().into(),
+                partition: key.partition,
+                replicas: Some(replicas),
+            }];
+            let shard = scene.others().find_map(|it| it.first_shard()).expect("the others run");
+            shard.command(Command::Reassign { moves, factor_may_change: true }).await;
+            exec.sleep(Duration::from_secs(5)).await;
+        };
+        let replicas = || scene.entries().into_iter().find(|it| it.0 == key).expect("it exists").1.replicas;
+        scene.restart_with(scene.any_end(), |volumes| away = volumes[scene.index].take()).await;
+        health::wait_until(&scene.cluster, "the replica leaves", async || {
+            reassign(scene.others().map(|it| NodeId(it.id())).collect()).await;
+            !replicas().contains(&me)
+        })
+        .await;
+        if exec.chance(50) {
+            scene.restart_with(scene.any_end(), |_| {}).await;
+        }
+        health::wait_until(&scene.cluster, "the replica returns", async || {
+            reassign(scene.cluster.nodes.iter().map(|it| NodeId(it.id())).collect()).await;
+            replicas().contains(&me)
+        })
+        .await;
+        assert!(!scene.node.logs().contains(&key));
+        scene.restart_with(scene.any_end(), |volumes| volumes[scene.index] = away).await;
     });
 }

@@ -128,8 +128,8 @@ pub(super) fn has_replaced_log_dirs(layers: &ConfigLayers) -> bool {
     matches!(layers.value("log.dirs").1, ValueSource::Flag(flag) if flag == "--data-dir")
 }
 
-/// The directory in which a broker has its socket and looks for new users: the first one that it can use.
-pub(super) fn main_dir(layers: &ConfigLayers) -> String {
+/// The directory in which a broker has its socket: the first one that it can use.
+fn main_dir(layers: &ConfigLayers) -> String {
     let dirs = layers.log_dirs();
     let has_broker = |dir: &&String| {
         dirs.len() > 1 && UnixStream::connect(ringlog_pages::socket_path(dir.as_ref())).is_ok()

@@ -8,6 +8,7 @@ use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_cluster::{Command, CredentialChange};
 use ringlog_commands::Task;
 use ringlog_commands::pages::DataDirFlags;
+use ringlog_node::restore::was_used;
 use ringlog_node::{new_users, refuse_kafka};
 use ringlog_rt::print_line;
 use ringlog_rt::{create_folder, get_page_unix, random_secret, read_private_file, write_private_file};
@@ -138,18 +139,28 @@ fn mechanism(name: &str) -> Result<ScramMechanism, String> {
         .ok_or_else(|| format!("--mechanism {name}: must be one of {}; all of them serve for PLAIN", known()))
 }
 
-/// Writes the commands to the data directory. If the broker is running, waits until it has executed them.
-fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
-    let layers = sources::layers(flags);
-    let data_dir = PathBuf::from(sources::main_dir(&layers));
-    refuse_kafka(&data_dir)?;
-    let folder = data_dir.join(new_users::FOLDER);
+fn write_change(dir: &Path, commands: &[Command]) -> Result<PathBuf, String> {
+    refuse_kafka(dir)?;
+    let folder = dir.join(new_users::FOLDER);
     let failed = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
     create_folder(&folder).map_err(|error| failed(&folder, error))?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let path = folder.join(format!("{:020}.{}", now.as_nanos(), new_users::EXTENSION));
     write_private_file(&path, &new_users::encode(commands)).map_err(|error| failed(&path, error))?;
-    if get_page_unix(&ringlog_pages::socket_path(&data_dir), "/metrics").is_err() {
+    Ok(path)
+}
+
+/// Writes the commands to the first log directory that works. If the broker is running, waits until it has executed them.
+fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
+    let dirs: Vec<PathBuf> = sources::layers(flags).log_dirs().into_iter().map(PathBuf::from).collect();
+    // Beside a directory with data, an empty one may be a mount point without its disk, where no broker would look.
+    let is_new = !dirs.iter().any(|dir| was_used(dir));
+    let mut written = Err(String::new());
+    for dir in dirs.iter().filter(|dir| is_new || was_used(dir)) {
+        written = written.or_else(|_| write_change(dir, commands));
+    }
+    let path = written?;
+    if dirs.iter().all(|dir| get_page_unix(&ringlog_pages::socket_path(dir), "/metrics").is_err()) {
         print_line("the change will be made when the broker with this data directory starts");
         return Ok(());
     }

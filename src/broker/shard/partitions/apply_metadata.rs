@@ -104,13 +104,15 @@ impl MetadataApplier {
     }
 
     async fn recover_all(self: &Rc<Self>) {
-        let here: Vec<TopicPartition> = {
+        let owned: Vec<TopicPartition> = {
             let view = self.node.view().read();
             let all =
                 view.partitions().map(|(topic, partition, _)| TopicPartition { topic: topic.id, partition });
-            all.filter(|key| self.owns(*key) && is_replica(&view, *key, self.node.id())).collect()
+            all.filter(|key| self.owns(*key)).collect()
         };
-        let storage = self.replicas.storage();
+        let is_here = |key: &TopicPartition| is_replica(&self.node.view().read(), *key, self.node.id());
+        let here: Vec<TopicPartition> = owned.iter().copied().filter(is_here).collect();
+        let (storage, dirs) = (self.replicas.storage(), &self.node.info().log_dirs);
         let found = storage.find_logs().await;
         let marks = self.created.read().await;
         let may_be_elsewhere = |key: &TopicPartition| {
@@ -118,10 +120,13 @@ impl MetadataApplier {
             let was_offline =
                 view.partition(*key).is_some_and(|entry| entry.offline.contains(&self.node.id()));
             // Below this version, a broker has had its logs in one directory.
-            let may_lack_logs =
-                self.node.info().log_dirs.may_lack_logs() && view.metadata_version() >= MetadataVersion::V0_4;
-            may_lack_logs && storage.home(*key).is_none() && (was_offline || !marks.is_new(*key))
+            let may_lack_logs = dirs.may_lack_logs() && view.metadata_version() >= MetadataVersion::V0_4;
+            let is_new = !was_offline && !dirs.may_be_outdated() && marks.is_new(*key);
+            may_lack_logs && storage.home(*key).is_none() && !is_new
         };
+        if dirs.is_any_offline() {
+            self.offline.bar(owned.into_iter().filter(may_be_elsewhere).collect());
+        }
         let (mut homeless, mut present): (Vec<_>, Vec<_>) =
             here.iter().partition(|key| may_be_elsewhere(key));
         self.offline.add_homeless(&homeless);

@@ -4,8 +4,8 @@
 //! Each shard has a folder of empty files, which can't be torn. A file with the name of a partition is a mark: this
 //! shard's logs of that topic, up to that index, may have records. The file `complete` says that no mark is lacking.
 //! Without it, as on a new disk, every log may have had records. The folders for earlier numbers of shards stay and
-//! count too, so the answer doesn't depend on the number of shards of the next start. Every log directory has
-//! all marks, so they also tell whether a log may be on a disk that is missing.
+//! count too, so the answer doesn't depend on the number of shards of the next start. A mark is written to every log
+//! directory that works, so the marks are only known to be complete if no directory is missing.
 
 use ringlog_base::ids::owner_shard;
 use ringlog_base::{PartitionIndex, ShardId, SortedMap, SortedSet, TopicId, TopicPartition};
@@ -71,12 +71,7 @@ pub(super) struct CreatedLogs {
 impl CreatedLogs {
     pub(super) fn new(node: &Rc<NodeContext>, dirs: &Rc<[DataDir]>) -> Self {
         let marks = |dir: &DataDir| {
-            Rc::new(DirMarks {
-                node: node.clone(),
-                home: dir.clone(),
-                marks: RefCell::default(),
-                due: RefCell::default(),
-            })
+            Rc::new(DirMarks { node: node.clone(), home: dir.clone(), marks: RefCell::default() })
         };
         CreatedLogs { dirs: dirs.iter().map(marks).collect(), writer: EveryDir::new(node.world(), dirs) }
     }
@@ -101,13 +96,8 @@ impl CreatedLogs {
     /// Marks new logs durably. Call this after their directories were created, or a crash would look like a loss, and
     /// before they are opened, or a loss could look like a crash.
     pub(super) async fn mark(&self, keys: &[TopicPartition]) {
-        for dir in self.dirs.iter().filter(|dir| dir.home.state().failure().is_none()) {
-            // A directory that is busy may not have begun yet.
-            let is_busy = !self.writer.ready().any(|it| it.index == dir.home.index);
-            dir.due.borrow_mut().extend(keys.iter().filter(|key| is_busy || dir.lacks(**key)));
-        }
         if keys.iter().any(|key| self.writer.ready().any(|dir| self.dirs[dir.index].lacks(*key))) {
-            self.write(Change::Mark).await;
+            self.write(Change::Mark(keys.into())).await;
         }
     }
 
@@ -122,12 +112,10 @@ impl CreatedLogs {
             Some(Box::pin(async move {
                 match change {
                     Change::Begin(keys) => marks.begin(keys.iter().copied()).await,
-                    Change::Mark => {}
+                    Change::Mark(keys) => marks.mark(keys.iter().copied()).await,
                     Change::Forget(topic) => marks.forget(topic).await,
                 }
-                while !marks.due.borrow().is_empty() {
-                    marks.mark(marks.due.take()).await;
-                }
+
                 Ok(())
             }) as _)
         };
@@ -139,7 +127,7 @@ impl CreatedLogs {
 #[derive(Clone)]
 enum Change {
     Begin(Rc<[TopicPartition]>),
-    Mark,
+    Mark(Rc<[TopicPartition]>),
     Forget(TopicId),
 }
 
@@ -149,8 +137,6 @@ struct DirMarks {
     home: DataDir,
     /// `None` before `begin`, and after a mark couldn't be written.
     marks: RefCell<Option<Marks>>,
-    /// The logs to mark next. A disk that was late writes them as soon as it works again.
-    due: RefCell<Vec<TopicPartition>>,
 }
 
 impl DirMarks {

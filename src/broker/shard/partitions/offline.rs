@@ -22,6 +22,8 @@ pub(super) struct OfflineReplicas {
     work: Rc<DiskWork>,
     /// The replicas whose logs no directory had at the start, although they may have existed.
     homeless: RefCell<SortedMap<TopicPartition, ReplicaHealth>>,
+    /// The partitions of which a directory that was offline at the start may have a log, even if no replica belongs here now.
+    barred: RefCell<SortedSet<TopicPartition>>,
     /// The replicas that were offline when they were last reviewed.
     offline: RefCell<SortedSet<TopicPartition>>,
     /// The replicas about which the metadata may be wrong.
@@ -32,18 +34,25 @@ pub(super) struct OfflineReplicas {
 
 impl OfflineReplicas {
     pub(super) fn new(replicas: &Rc<Replicas>, work: Rc<DiskWork>) -> Rc<Self> {
-        let (homeless, offline, unreported, is_reporting, reported) = Default::default();
+        let (homeless, barred, offline, unreported, is_reporting, reported) = Default::default();
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
         Rc::new(OfflineReplicas {
             node,
             replicas,
             work,
             homeless,
+            barred,
             offline,
             unreported,
             is_reporting,
             reported,
         })
+    }
+
+    /// Lets these partitions get no log until the next start. Otherwise the offline directory could return with an older log
+    /// while the new one is missing in turn, and the older log would lead.
+    pub(super) fn bar(&self, keys: SortedSet<TopicPartition>) {
+        *self.barred.borrow_mut() = keys;
     }
 
     /// While a configured directory is offline, the logs wait for it. Otherwise their directory has left the configuration,
@@ -74,6 +83,9 @@ impl OfflineReplicas {
 
     /// Whether the log of a replica that isn't open may be opened or created now.
     pub(super) fn admit(&self, key: TopicPartition) -> bool {
+        if self.barred.borrow().contains(&key) && !self.homeless.borrow().contains_key(&key) {
+            self.add_homeless(&[key]);
+        }
         let (view, me) = (self.node.view().read(), self.node.id());
         let may_begin_anew = |entry: &PartitionEntry| match entry.leader == me {
             true => entry.unclean_epoch == Some(entry.leader_epoch),

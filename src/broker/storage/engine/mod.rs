@@ -64,7 +64,7 @@ use ringlog_base::ShardId;
 use ringlog_base::memory::Pool;
 use ringlog_io::World;
 use ringlog_metrics::ShardMetrics;
-use ringlog_metrics::dirs::LogDirs;
+use ringlog_metrics::dirs::{Absence, LogDirs};
 use shared::Engine;
 pub(crate) use shared::Site;
 use std::path::PathBuf;
@@ -149,7 +149,7 @@ impl LogStorage {
     /// Creates an engine for a node's only directory. It does nothing before `start`.
     #[must_use]
     pub fn new(setup: StorageSetup) -> Self {
-        let dirs = LogDirs::new(&[setup.conf.dir.display().to_string()], setup.conf.shards, false);
+        let dirs = LogDirs::new(&[setup.conf.dir.display().to_string()], setup.conf.shards, Absence::None);
         let site = Site { files: setup.world.files().clone(), dirs, index: 0, flushed: Rc::default() };
         Self::at(site, setup)
     }

@@ -4,6 +4,7 @@
 //! that another one is missing. A node that has only ever had one directory stores no list.
 
 use ringlog_base::Order;
+use ringlog_metrics::dirs::Absence;
 use std::fmt;
 
 /// The list forgets the oldest of the removed directories beyond this number of entries.
@@ -88,8 +89,7 @@ pub struct Admission {
     pub used: Vec<(usize, Membership)>,
     /// The indexes of the other paths, each with the reason.
     pub offline: Vec<(usize, String)>,
-    /// Whether the list has a directory that isn't used now.
-    pub lacks_former_dir: bool,
+    pub absence: Absence,
 }
 
 /// Decides which paths a node uses. `new_id` draws a random number.
@@ -148,10 +148,13 @@ pub fn admit(paths: &[(String, Found)], new_id: &mut dyn FnMut() -> u64) -> Resu
     });
     let entries: Vec<Entry> = present.chain(gone).take(ENTRIES_MAX).collect();
 
+    let absence_of =
+        |it: &&Entry| if it.presence == Presence::Removed { Absence::Old } else { Absence::Recent };
+    let absence = absent.iter().map(absence_of).max().unwrap_or(Absence::None);
     let used = used
         .into_iter()
         .map(|(index, id)| (index, Membership { id, set, generation, entries: entries.clone() }));
-    Ok(Admission { used: used.collect(), offline, lacks_former_dir: !absent.is_empty() })
+    Ok(Admission { used: used.collect(), offline, absence })
 }
 
 /// The paths that have a membership.
@@ -221,9 +224,9 @@ mod tests {
     #[test]
     fn a_directory_is_added_and_mount_points_are_swapped() {
         let (added, dirs) = start(&[("/new", &EMPTY), ("/a", &Found::Used(None))]).unwrap();
-        assert_eq!((used(&added), added.lacks_former_dir), (vec![1, 0], false));
+        assert_eq!((used(&added), added.absence), (vec![1, 0], Absence::None));
         let (swapped, _) = start(&[("/new", &dirs[1]), ("/a", &dirs[0])]).unwrap();
-        assert_eq!((used(&swapped), swapped.lacks_former_dir), (vec![0, 1], false));
+        assert_eq!((used(&swapped), swapped.absence), (vec![0, 1], Absence::None));
     }
 
     #[test]
@@ -237,17 +240,18 @@ mod tests {
         }
         let (replaced, _) =
             start(&[("/a", &dirs[0]), ("/b b", &Found::Empty { is_confirmed: true })]).unwrap();
-        assert_eq!((used(&replaced), replaced.lacks_former_dir), (vec![0, 1], true));
+        assert_eq!((used(&replaced), replaced.absence), (vec![0, 1], Absence::Recent));
     }
 
     #[test]
     fn a_directory_that_has_left_the_configuration_is_remembered_and_returns_last() {
         let dirs = pair();
         let (alone, after) = start(&[("/b b", &dirs[1])]).unwrap();
-        assert!(alone.lacks_former_dir && alone.offline.is_empty());
+        assert!(alone.absence == Absence::Recent && alone.offline.is_empty());
+        assert_eq!(start(&[("/b b", &after[0])]).unwrap().0.absence, Absence::Old);
         assert_eq!(used(&start(&[("/a", &EMPTY), ("/b b", &after[0]), ("/c", &EMPTY)]).unwrap().0), [1, 2]);
         let (back, _) = start(&[("/a", &dirs[0]), ("/b b", &after[0])]).unwrap();
-        assert_eq!((used(&back), back.lacks_former_dir), (vec![1, 0], false));
+        assert_eq!((used(&back), back.absence), (vec![1, 0], Absence::None));
     }
 
     #[test]

@@ -124,14 +124,16 @@ async fn undo(flags: &Restore, store: &dyn ObjectStore) -> Result<(), String> {
 async fn run(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -> Result<(), String> {
     let (place, watched_since) = (Place::read(store).await?, Instant::now());
     let snapshot = place.newest(store).await?.snapshot;
-    let dir = Path::new(&conf.data_dir);
-    refuse_kafka(dir)?;
-    if ticket::was_used(dir) || !conf.cluster.roles.broker {
-        return Err(format!(
-            "a restore needs the new data directory of a broker, and {} isn't one",
-            dir.display()
-        ));
+    for dir in conf.log_dirs.iter().map(Path::new) {
+        refuse_kafka(dir)?;
+        if ticket::was_used(dir) || !conf.cluster.roles.broker {
+            return Err(format!(
+                "a restore needs the new data directory of a broker, and {} isn't one",
+                dir.display()
+            ));
+        }
     }
+    let dir = Path::new(&conf.data_dir);
     let old_brokers = u16::try_from(snapshot.state.brokers().count()).unwrap_or(u16::MAX);
     let brokers = if conf.cluster.has_peers() { flags.brokers.unwrap_or(old_brokers).max(1) } else { 1 };
     let reads_all = flags.verify

@@ -26,6 +26,14 @@ const CATCH_UP_PAUSE: Duration = Duration::from_secs(5);
 /// The bytes that are kept for a late directory.
 const MISSED_BYTES_MAX: usize = 4 << 20;
 
+fn diverged(one: &str, other: &str) -> String {
+    format!(
+        "the metadata in {one} and in {other} differs, because this node has run with each of them while the other was missing. \
+         Move metadata.journal and metadata.journal.copy out of the directory whose changes you give up. The logs of the topics \
+         that only those files know are then set aside. To see the topics of each side, run `ringlog log list --data-dir DIR`"
+    )
+}
+
 /// A frame, or a whole log.
 #[derive(Clone)]
 struct Write {
@@ -230,6 +238,11 @@ impl MetadataLog {
         }
         let (dir, read, merged) = found.swap_remove(newest.unwrap_or(0));
         let merged = merged?;
+        if let Some((other, ..)) =
+            found.iter().find(|(.., own)| own.as_ref().is_ok_and(|it| merged.has_diverged_from(it)))
+        {
+            return Err(diverged(dir.state().path(), other.state().path()));
+        }
         if let Some(why) = super::versions::log_too_old(&merged.log) {
             return Err(why);
         }
