@@ -70,7 +70,7 @@ class Listeners {
 
     /** Kafka finds its first users in the JAAS configuration of the JVM. Ringlog finds them in its data directory. */
     void addUsers() throws Exception {
-        if (ports.isEmpty() || Files.exists(node.folder.resolve("data"))) return;
+        if (ports.isEmpty() || Files.exists(node.folder.resolve("log"))) return;
         Map<String, Object> users = new TreeMap<>(Map.of(USER, USER));
         if (uses("SASL"))
             for (var module : Configuration.getConfiguration().getAppConfigurationEntry("KafkaServer"))

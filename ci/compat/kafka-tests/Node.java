@@ -22,7 +22,7 @@ class Node {
     /** Settings about addresses and folders, which this class and Listeners choose. */
     static final String OWN =
             "node.id|process.roles|listeners|advertised.listeners|listener.security.protocol.map|sasl\\..*|ssl\\..*"
-                    + "|log.cleaner.dedupe.buffer.size";
+                    + "|log.cleaner.dedupe.buffer.size|log.dirs";
 
     static final String PLUGINS = ".*policy.class.name|principal.builder.class|client.quota.callback.class"
             + "|metric.reporters|remote.log.storage.system.enable";
@@ -146,6 +146,8 @@ class Node {
             if (test.contains("[class:" + name + "]")) set.putAll(own);
         });
         listeners.addTo(set);
+        // Ringlog refuses to begin in a folder of Kafka, and the harness reads that file again for a restart.
+        renameInLogDirs("meta.properties", "meta.hidden");
         listeners.addUsers();
         List<String> command = new ArrayList<>(List.of("start"));
         set.forEach((key, value) -> command.addAll(List.of("--set", key + "=" + value)));
@@ -157,12 +159,23 @@ class Node {
                             "ringlog doesn't start: " + log().lines().reduce("", (a, b) -> b));
                 return metadata().brokers().find(id()) != null;
             });
+        renameInLogDirs("meta.hidden", "meta.properties");
+    }
+
+    /** The folders that a test has chosen for a broker with several disks. Other nodes keep their data in `folder`. */
+    List<String> logDirs() {
+        List<String> dirs = List.of(String.valueOf(config.originals().get("log.dirs")).split(","));
+        return isBroker && dirs.size() > 1 ? dirs : List.of();
+    }
+
+    void renameInLogDirs(String from, String to) throws IOException {
+        for (String dir : logDirs()) if (Files.exists(Path.of(dir, from))) Files.move(Path.of(dir, from), Path.of(dir, to));
     }
 
     Process run(List<String> arguments) throws IOException {
         List<String> command = new ArrayList<>(List.of(RINGLOG));
         command.addAll(arguments);
-        command.addAll(List.of("--data-dir", folder + "/data"));
+        command.addAll(List.of("--data-dir", folder + "/data", "--set", "log.dirs=" + String.join(",", logDirs())));
         return new ProcessBuilder(command)
                 .redirectErrorStream(true)
                 .redirectOutput(

@@ -12,8 +12,11 @@ impl ConfigLayers {
     #[must_use]
     pub fn log_dirs(&self) -> Vec<String> {
         let entries = self.value(KEY).0.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-        // Requests name a directory by its exact path, which has no slash at the end in Apache Kafka.
-        let plain = |entry| Path::new(entry).components().collect::<PathBuf>().display().to_string();
+        // Requests name a directory by its exact path, which in Apache Kafka is absolute, and has no slash at the end.
+        let plain = |entry: &str| {
+            let path = std::path::absolute(entry).unwrap_or_else(|_| entry.into());
+            path.components().collect::<PathBuf>().display().to_string()
+        };
         let dirs: Vec<String> = entries.map(plain).collect();
         if dirs.is_empty() { vec![self.value("data.dir").0.to_owned()] } else { dirs }
     }
@@ -51,6 +54,7 @@ mod tests {
     fn the_list_replaces_the_data_directory() {
         assert_eq!(with("").log_dirs(), ["./data"]);
         assert_eq!(with("/a/, /ab ,").log_dirs(), ["/a", "/ab"]);
+        assert!(with("a,./b").log_dirs().iter().all(|dir| dir.starts_with('/')));
         assert_eq!(problem(&with("/a,/ab")), None);
         assert!(problem(&with("/a,/a/")).is_some() && problem(&with("/a/b,/a")).is_some());
     }

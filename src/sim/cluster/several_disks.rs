@@ -279,7 +279,7 @@ fn a_disk_that_was_late_has_the_metadata_when_the_other_one_is_lost() {
             node.start().await;
             cluster.create_topic(0, 2).await;
             // The second hang follows so soon that the log isn't rewritten for it.
-            for (topics, millis) in [(1..3, 10_000), (3..4, 500)] {
+            for (topics, millis) in [(1..3, 10_000), (3..5, 100)] {
                 node.disks()[late].inject_fault(0, DiskFault::Stalls);
                 for topic in topics {
                     cluster.create_topic(topic, 2).await;
@@ -293,7 +293,7 @@ fn a_disk_that_was_late_has_the_metadata_when_the_other_one_is_lost() {
             node.volumes.borrow_mut()[1 - late] = None;
             node.start().await;
             let client = super::router::Router::new(cluster.clone()).any().expect("the broker serves");
-            assert!(super::router::describe(&client, 3).await.is_some(), "the last topic is gone");
+            assert!(super::router::describe(&client, 4).await.is_some(), "the last topic is gone");
             assert!(node.logs().is_disjoint(&lost), "a log of the missing disk was created anew");
         });
     });
