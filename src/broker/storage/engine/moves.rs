@@ -218,7 +218,7 @@ impl LogStorage {
         let depart = |it: &dyn super::LogContents| {
             engine.logs.with(key, |log| log.begin_departure(it.producers(), it.epochs(), it.high_watermark()))
         };
-        engine.with_contents(key, depart)?
+        engine.with_contents(key, depart)??
     }
 
     /// Lets a log stay, and reports what has become durable meanwhile.

@@ -108,24 +108,27 @@ impl PartitionLog {
             && self.log_start <= self.durable
     }
 
-    /// Begins the last step of a move. Returns the state that the copy has to reach.
+    /// Begins the last step of a move. Returns the state that the copy has to reach, or `None` if the next commit has to come first.
     pub(crate) fn begin_departure(
         &mut self,
         producers: &ProducerStates,
         epochs: &EpochCache,
         high_watermark: Offset,
-    ) -> (Snapshot, Checkpoint) {
+    ) -> Option<(Snapshot, Checkpoint)> {
         let mut departure = Departure::default();
         // Batches stay in memory until they are durable, so a log can also leave a full disk.
         for segment in self.segments.iter().filter(|it| !it.is_durable()) {
             let mut rope = super::Rope::at(segment.durable.end);
             self.journal.extend_from_memory(&segment.layout(), &mut rope, segment.end);
-            assert!(rope.end() >= segment.end, "batches that aren't durable are in memory");
+            // A batch may span two entries of the journal, and the first may have been written and left the cache.
+            if rope.end() < segment.end {
+                return None;
+            }
             departure.keep(rope.slices(segment.durable.end, segment.end).concat().into());
         }
 
         self.departure = Some(Box::new(departure));
-        (self.snapshot(), self.checkpoint(producers, epochs, high_watermark))
+        Some((self.snapshot(), self.checkpoint(producers, epochs, high_watermark)))
     }
 
     pub(crate) fn end_departure(&mut self) -> Option<Box<Departure>> {
