@@ -10,6 +10,7 @@ use crate::moves::{begin_move, locate, wait_for_moves};
 use crate::workload::{SimPartition, topic_name};
 use ringlog_base::{NodeId, SortedSet, TopicPartition};
 use ringlog_cluster::{Command, PartitionEntry, Reassignment};
+use ringlog_metrics::dirs::DirState;
 use ringlog_seeds::Seeds;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -142,6 +143,9 @@ fn a_hung_disk_takes_only_its_replicas_until_it_works_again() {
         let disk = scene.node.disks().swap_remove(scene.index);
         disk.inject_fault(0, DiskFault::Stalls);
         scene.write_until_isolated(Duration::from_secs(6)).await;
+        // The leaders may have been quicker than the broker itself.
+        let is_known = async || scene.node.log_dirs().all().iter().any(|it| it.state() == DirState::Hung);
+        health::wait_until(&scene.cluster, "the broker notices the hang", is_known).await;
         // The metadata goes on, and new replicas avoid the disk.
         scene.cluster.create_topic(1, 3).await;
         let old = scene.on_disk.first().expect("the disk has a log").topic;
@@ -163,7 +167,10 @@ fn a_full_disk_takes_only_its_replicas_and_can_be_drained() {
             assert!(scene.write_all().await < Duration::from_secs(6));
         }
         scene.write_until_isolated(Duration::from_secs(6)).await;
-        scene.restart_with(scene.any_end(), |_| {}).await;
+        // The simulator demands that a stop writes everything, which a full disk doesn't allow.
+        scene
+            .restart_with(if exec.chance(50) { ProcessEnd::Kill } else { ProcessEnd::PowerCut }, |_| {})
+            .await;
         let logs = locate(exec, &scene.node).await.expect("the broker serves");
         for log in logs.iter().filter(|it| it.dir == mount_point(scene.index)) {
             assert_eq!(
