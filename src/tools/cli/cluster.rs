@@ -6,16 +6,21 @@
 use super::memory;
 use crate::args::ClusterFlags;
 use ringlog_commands::activity::ADMIN_PORT_OFFSET;
-use ringlog_rt::{ChildProcesses, print_line, random_secret, write_private_file};
+use ringlog_rt::{ChildProcesses, PageLogin, get_page, print_line, random_secret, write_private_file};
 use std::fmt::Write;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Distance between a node's port for clients and its port for peers.
 const PEER_PORT_OFFSET: u16 = 1000;
 
 /// Maximum number of polls while waiting for all nodes to serve: 60 s in total.
 const START_POLLS_MAX: u32 = 1200;
+
+/// The checks for which nodes that serve may stay unready, and the time for each answer.
+const READY_POLLS_MAX: u32 = 60;
+const READY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of polls while waiting for all nodes to stop: 30 s in total.
 const STOP_POLLS_MAX: u32 = 600;
@@ -211,6 +216,7 @@ fn wait_until_serving(
         let log = fs::read_to_string(log_path(dir, node)).unwrap_or_default();
         node.port.is_none() || log.contains(SERVING_LINE)
     };
+    let mut ready_polls = 0;
     for _ in 0..START_POLLS_MAX {
         if let Some((name, status)) = children.take_ended().into_iter().next() {
             let log = dir.join(format!("{name}.log"));
@@ -220,7 +226,15 @@ fn wait_until_serving(
             return Err(format!("{name} ended ({status}): {last}\n  its log: {}", log.display()));
         }
         if nodes.iter().all(|node| serves(&node)) {
-            return Ok(false);
+            // A broker is fenced until its first heartbeat. After a restart, readiness may also wait for replicas to catch up.
+            let is_ready = |node: &LocalNode| {
+                let admin = format!("127.0.0.1:{}", node.admin_port);
+                get_page(&admin, "/health/ready", &PageLogin::default(), READY_TIMEOUT).is_ok()
+            };
+            ready_polls += 1;
+            if ready_polls > READY_POLLS_MAX || nodes.iter().all(is_ready) {
+                return Ok(false);
+            }
         }
         if children.wait_for_stop() {
             return Ok(true);
