@@ -88,7 +88,7 @@ impl NodeDirs {
         self.old().all(|dir| dir.was_clean && dir.clean_epoch == epoch)
     }
 
-    /// Whether the last process has crashed. A directory that returns comes last, and only knows of an earlier process.
+    /// Whether the last process has crashed. The first directory decides, because a disk that was away has an outdated marker.
     pub(crate) fn has_crashed(&self) -> bool {
         self.old().next().is_some_and(|dir| !dir.was_clean)
     }

@@ -25,7 +25,6 @@ use ringlog_shard_shares::Shares;
 use ringlog_shard_tiering::Tiering;
 use ringlog_storage::{DataDir, Reserve};
 use std::cell::RefCell;
-
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use ringlog_wire::generated::MetadataResponse;
 pub struct SourceView {
     pub brokers: Addresses,
     pub topics: SortedMap<Str, TopicView>,
-    /// See `groups::unlisted`. Only a view of all topics can tell.
+    /// Why ListGroups misses some groups (`groups::unlisted`). Always `None` if the view lacks `__consumer_offsets`.
     pub unlisted_groups: Option<String>,
 }
 

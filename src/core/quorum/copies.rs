@@ -30,8 +30,8 @@ impl MergedLog {
         (progress(&self.log), is_used, self.log.damage.is_none())
     }
 
-    /// Whether this is the log of an only voter, and `other` has entries that it lacks. Such a voter never takes an entry
-    /// back, so each log has then been continued without the other. Entries that a snapshot has replaced can't be compared.
+    /// Whether two logs of a quorum's only voter have forked: `other` has an entry that this log lacks. A single voter never
+    /// truncates its log, so an outdated copy would be a prefix. Entries that a snapshot has replaced aren't compared.
     #[must_use]
     pub fn has_diverged_from(&self, other: &MergedLog) -> bool {
         let (own, other) = (&self.log, &other.log);

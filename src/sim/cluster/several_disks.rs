@@ -167,7 +167,7 @@ fn a_full_disk_takes_only_its_replicas_and_can_be_drained() {
             assert!(scene.write_all().await < Duration::from_secs(6));
         }
         scene.write_until_isolated(Duration::from_secs(6)).await;
-        // The simulator demands that a stop writes everything, which a full disk doesn't allow.
+        // The broker crashes, because the simulator expects every stop to be clean, and a full disk prevents that.
         scene
             .restart_with(if exec.chance(50) { ProcessEnd::Kill } else { ProcessEnd::PowerCut }, |_| {})
             .await;
@@ -285,7 +285,7 @@ fn a_disk_that_was_late_has_the_metadata_when_the_other_one_is_lost() {
             node.add_disks(1);
             node.start().await;
             cluster.create_topic(0, 2).await;
-            // The second hang follows so soon that the log isn't rewritten for it.
+            // The second hang ends within `CATCH_UP_PAUSE` of the first, so no rewrite of the metadata log can repair the late disk.
             for (topics, millis) in [(1..3, 10_000), (3..5, 100)] {
                 node.disks()[late].inject_fault(0, DiskFault::Stalls);
                 for topic in topics {

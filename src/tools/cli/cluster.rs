@@ -18,7 +18,7 @@ const PEER_PORT_OFFSET: u16 = 1000;
 /// Maximum number of polls while waiting for all nodes to serve: 60 s in total.
 const START_POLLS_MAX: u32 = 1200;
 
-/// The checks for which nodes that serve may stay unready, and the time for each answer.
+/// Maximum number of polls while waiting for the nodes to become ready, and the timeout of each request.
 const READY_POLLS_MAX: u32 = 60;
 const READY_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -116,7 +116,6 @@ fn dir_layers(flags: &DataDirFlags) -> Result<(ConfigLayers, bool), Vec<String>>
     let has_config = config.is_some();
     let layers = layers(&ConfigFlags { config, data_dir, ..ConfigFlags::default() });
     let is_default = ["data.dir", "log.dirs"].iter().all(|key| layers.value(key).1 == ValueSource::Default);
-
     if has_config && is_default && !layers.problems().is_empty() {
         return Err(layers.problems().to_vec());
     }

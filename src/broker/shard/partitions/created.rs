@@ -115,7 +115,6 @@ impl CreatedLogs {
                     Change::Mark(keys) => marks.mark(keys.iter().copied()).await,
                     Change::Forget(topic) => marks.forget(topic).await,
                 }
-
                 Ok(())
             }) as _)
         };

@@ -22,7 +22,7 @@ pub(super) struct OfflineReplicas {
     work: Rc<DiskWork>,
     /// The replicas whose logs no directory had at the start, although they may have existed.
     homeless: RefCell<SortedMap<TopicPartition, ReplicaHealth>>,
-    /// The partitions of which a directory that was offline at the start may have a log, even if no replica belongs here now.
+    /// The partitions that may have a log in a directory that was offline at the start. They need not have a replica here now.
     barred: RefCell<SortedSet<TopicPartition>>,
     /// The replicas that were offline when they were last reviewed.
     offline: RefCell<SortedSet<TopicPartition>>,
@@ -49,7 +49,7 @@ impl OfflineReplicas {
         })
     }
 
-    /// Lets these partitions get no log until the next start. Otherwise the offline directory could return with an older log
+    /// Forbids new logs of these partitions until the next start. Otherwise the offline directory could return with an older log
     /// while the new one is missing in turn, and the older log would lead.
     pub(super) fn bar(&self, keys: SortedSet<TopicPartition>) {
         *self.barred.borrow_mut() = keys;

@@ -97,7 +97,7 @@ impl ShardStorage {
             Leftover::Delete(_) => engine.delete_departed(key).await.map_err(Into::into),
             Leftover::SetAside(_) => engine.set_aside_numbered(key, "stray").await.map(|kept| {
                 let partition = engine.name_of(key);
-tracing::warn!(%partition, kept = %kept.display(), "an outdated log of a replica was set aside");
+                tracing::warn!(%partition, kept = %kept.display(), "an outdated log of a replica was set aside");
             }),
         };
         outcome.unwrap_or_else(|error| engine.fail(&error));

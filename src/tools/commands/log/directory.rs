@@ -159,7 +159,7 @@ impl Disk {
     }
 }
 
-/// The replicas that the metadata expects, and that no disk has. Each comes with the disk on which to report it.
+/// Finds the in-sync replicas that have no folder on any disk. Returns each with the index of the disk that its error names.
 fn missing_logs(disks: &[Disk], metadata: &ClusterState) -> Vec<(TopicPartition, usize)> {
     let missing = metadata.partitions().filter_map(|(topic, partition, entry)| {
         let key = TopicPartition { topic: topic.id, partition };
