@@ -145,6 +145,17 @@ struct Window {
     limit: Option<u64>,
 }
 
+impl Window {
+    fn total_bytes_per_second(&self) -> u64 {
+        self.bytes_per_second + self.read_bytes_per_second + self.spare_bytes_per_second
+    }
+
+    /// Whether work that can wait has used enough of the disk to delay commits.
+    fn has_optional_work(&self) -> bool {
+        self.spare_bytes_per_second > self.total_bytes_per_second() / spare::STEADY_SHARE
+    }
+}
+
 /// The scheduler of one shard. It does no I/O and reads no clock.
 #[derive(Debug, Default)]
 pub struct DiskScheduler {
@@ -180,6 +191,10 @@ impl DiskScheduler {
         self.own.bytes += bytes as u64;
         self.own.busy_us += own_time * bytes.min(LARGE_BYTES_MIN) as u64 / LARGE_BYTES_MIN as u64;
         self.own.stalled_us += if has_stalled { own_time } else { 0 };
+        // Optional work that fills a slow volume delays all commits. If they set the expectation, none would count as stalled.
+        if self.last.has_optional_work() {
+            return self.own;
+        }
         if bytes <= SMALL_BYTES_MAX {
             push_sample(&mut self.small_times, took);
         } else if bytes >= LARGE_BYTES_MIN {
@@ -248,7 +263,10 @@ impl DiskScheduler {
         // Commits follow each other without a pause on any disk with slow flushes. That alone doesn't use up its bytes.
         let is_heavy = window.bytes_per_second
             >= (window.commits_per_second * PILED_UP_BYTES).min(VOLUME_BYTES_PER_SECOND * 3 / 5);
-        self.spare.update(&window, (is_busy && is_heavy) || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
+        // Producers with few bytes in flight fill a slow volume without a pile.
+        let are_large = window.bytes_per_second >= window.commits_per_second * LARGE_BYTES_MIN as u64;
+        let is_disk_full = is_busy && (is_heavy || are_large);
+        self.spare.update(&window, is_disk_full || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
         self.has_slow_loop = cpu_percent >= SLOW_LOOP_PERCENT
             && window.bytes_per_second >= STREAM_BYTES_PER_SECOND
             && !is_heavy;

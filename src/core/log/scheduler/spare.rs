@@ -13,7 +13,7 @@ const FIRST_CEILING: u64 = VOLUME_BYTES_PER_SECOND * CEILING_PERCENT / 100;
 const CEILING_MIN: u64 = FIRST_CEILING / 8;
 
 /// Work that must go on at any load gets this fraction (1/16) of the ceiling.
-const STEADY_SHARE: u64 = 16;
+pub(super) const STEADY_SHARE: u64 = 16;
 
 /// Optional work takes at most this fraction (1/4) of the operations that go with the ceiling.
 const OPERATIONS_SHARE: u64 = 4;
@@ -71,10 +71,11 @@ impl Default for SpareTime {
 impl SpareTime {
     /// `is_full` says that the commits wait for the disk or for the processor.
     pub(super) fn update(&mut self, window: &Window, is_full: bool) {
-        let total = window.bytes_per_second + window.read_bytes_per_second + window.spare_bytes_per_second;
+        let total = window.total_bytes_per_second();
         // Readers count twice, because they take what they get, and would take more.
         let needed = window.bytes_per_second + 2 * window.read_bytes_per_second;
         self.needed = if needed == 0 { 0 } else { needed.midpoint(self.needed) };
+        let has_paused = self.full_windows > 0;
         self.full_windows = if is_full {
             (2 * self.full_windows + 1).min(FULL_WINDOWS_MAX)
         } else {
@@ -82,8 +83,10 @@ impl SpareTime {
         };
         (self.shards, self.rest) = (window.spare_shards.max(1), self.rest.saturating_sub(1));
         let has_stalled = window.stalled_percent >= THROTTLED_PERCENT || is_full;
-        let is_to_blame = has_stalled && window.spare_bytes_per_second > total / STEADY_SHARE;
-        self.stalled_windows = if is_to_blame { self.stalled_windows + 1 } else { 0 };
+        let is_to_blame = has_stalled && window.has_optional_work();
+        // Optional work that has filled the disk makes a pause, which doesn't acquit it.
+        self.stalled_windows =
+            if is_to_blame || has_paused { self.stalled_windows + u32::from(is_to_blame) } else { 0 };
         let (patience, least) = match self.ceiling > FIRST_CEILING {
             true => (STALLED_WINDOWS, FIRST_CEILING),
             false => (STALLED_WINDOWS_BELOW, CEILING_MIN),
@@ -93,7 +96,8 @@ impl SpareTime {
         if self.stalled_windows >= patience {
             self.ceiling = (total.min(self.ceiling) * CEILING_PERCENT / 100).max(least);
             (self.rest, self.next_rest) = (self.next_rest, (self.next_rest * 2).min(REST_WINDOWS_MAX));
-            self.stalled_windows = 0;
+            // Producers that wait for their responses have slowed down. Only a pause shows how much they need.
+            (self.stalled_windows, self.full_windows) = (0, FULL_WINDOWS_MAX);
         } else if !has_stalled
             && self.full_windows == 0
             && self.rest == 0

@@ -200,9 +200,13 @@ fn a_lull_in_full_load_is_no_spare_time_but_a_single_hiccup_is_soon_forgotten() 
 
 #[test]
 fn slow_flushes_leave_spare_time_unless_appends_pile_up_or_take_most_bytes() {
-    for (commits, megabytes, cpu_percent, has_spare_time) in
-        [(120, 10, 70, true), (120, 10, 99, false), (20, 10, 70, false), (200, 22, 70, false)]
-    {
+    for (commits, megabytes, cpu_percent, has_spare_time) in [
+        (120, 10, 70, true),
+        (120, 10, 99, false),
+        (20, 10, 70, false),
+        (20, 3, 10, false),
+        (200, 22, 70, false),
+    ] {
         let mut scheduler = DiskScheduler::default();
         let totals = CommitTotals {
             commits,
@@ -225,5 +229,27 @@ fn a_processor_that_others_fill_has_no_spare_time_beside_commits() {
         let totals = if commits { disk.note_commit(4096, now - ms(1), now) } else { disk.note_read(0) };
         disk.end_window(now, vec![totals], disk.processor_percent(ms(300), ms(waited), ms(1000)));
         assert_eq!(disk.traffic().has_spare_time, has_spare_time, "{second}");
+    }
+}
+
+/// Producers need 8 MB/s of a volume of 15. They wait for their responses, so their commits don't grow when they take longer.
+#[test]
+fn optional_work_leaves_a_slow_volume_although_it_delays_every_commit() {
+    for (bytes, interval) in [(32_000, Duration::from_millis(4)), (200_000, Duration::from_millis(25))] {
+        let (mut disk, mut now, mut delayed) = (DiskScheduler::default(), Duration::ZERO, Duration::ZERO);
+        let mut optional_rate = 0;
+        while now < Duration::from_secs(200) {
+            let (began, took) = (now, if optional_rate > 7_000_000 { SLICE } else { FLUSH });
+            now += took.max(interval);
+            delayed += if took == SLICE { took } else { Duration::ZERO };
+            let step = optional_rate.min(14_000_000) * micros(now - began) / 1_000_000;
+            disk.pause_after(Background::Spare, usize::try_from(step).unwrap(), 0, began, now);
+            let totals = disk.note_commit(bytes, began, began + took);
+            if disk.is_window_over(now) {
+                disk.end_window(now, vec![totals], 0);
+                optional_rate = disk.traffic().spare_bytes_per_second;
+            }
+        }
+        assert!(delayed < now / 10, "commits of {bytes} bytes: {delayed:?} of {now:?}");
     }
 }
