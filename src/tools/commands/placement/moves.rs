@@ -5,7 +5,7 @@ use super::throttle;
 use crate::session::Session;
 use ringlog_admin::moves::{self, Factor, Moving};
 use ringlog_admin::{Place, Refusal};
-use ringlog_base::{ErrorCode, SortedMap};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_metrics::Sum;
@@ -22,6 +22,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Time between two lines about the progress.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
+
+/// If no move has ended for this long, the progress names the brokers that the moves wait for.
+const LONG_WAIT: Duration = Duration::from_secs(30);
 
 /// Moves replicas, a few partitions at a time, and prints the progress to standard error. If the command is
 /// interrupted, the cluster completes the moves that have begun, and their throttle stays.
@@ -50,7 +53,8 @@ async fn move_in_turn(
     factor: Factor,
 ) -> Result<(), ClientError> {
     let (count, bytes) = (changes.len(), changes.iter().map(|it| it.bytes_to_copy().exact()).collect());
-    let mut progress = Progress { begun: session.world.mono(), told: session.world.mono(), count, bytes };
+    let begun = session.world.mono();
+    let mut progress = Progress { begun, told: begun, advanced: (0, begun), count, bytes };
     let mut waiting = changes.into_iter().peekable();
     let mut moving: SortedMap<(String, i32), i64> = SortedMap::new();
     let (mut done, mut done_bytes) = (0, 0);
@@ -72,7 +76,8 @@ async fn move_in_turn(
             }
             stays
         });
-        progress.tell(session.world.mono(), done, done_bytes);
+        let awaited = moving.keys().flat_map(|place| &under_way[place].adding).copied().collect();
+        progress.tell(session.world.mono(), (done, done_bytes), &awaited);
         if !moving.is_empty() {
             session.world.sleep(LOOK_PAUSE).await;
         }
@@ -119,16 +124,30 @@ pub(super) async fn under_way(session: &mut Session) -> Result<SortedMap<Place, 
 struct Progress {
     begun: Duration,
     told: Duration,
+    /// The number of partitions that have moved, and when it last grew.
+    advanced: (usize, Duration),
     count: usize,
     bytes: Sum,
 }
 
 impl Progress {
-    fn tell(&mut self, now: Duration, done: usize, bytes: i64) {
+    /// `awaited` has the brokers that are getting replicas.
+    fn tell(&mut self, now: Duration, (done, bytes): (usize, i64), awaited: &SortedSet<i32>) {
+        if done > self.advanced.0 {
+            self.advanced = (done, now);
+        }
         if now.saturating_sub(self.told) >= PROGRESS_PAUSE && done < self.count {
             self.told = now;
-            eprintln!("{}", self.line(now, done, bytes));
+            eprintln!("{}{}", self.line(now, done, bytes), self.wait(now, awaited).unwrap_or_default());
         }
+    }
+
+    /// A move to a broker that is down, or whose disk is offline or full, waits without an error.
+    fn wait(&self, now: Duration, awaited: &SortedSet<i32>) -> Option<String> {
+        let brokers: Vec<String> = awaited.iter().map(|id| format!("broker {id}")).collect();
+        (now >= self.advanced.1 + LONG_WAIT && !brokers.is_empty()).then(|| {
+            format!("; waiting for {} (`ringlog doctor` finds offline brokers and disks)", brokers.join(", "))
+        })
     }
 
     fn line(&self, now: Duration, done: usize, bytes: i64) -> String {
@@ -157,15 +176,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_has_a_forecast_once_something_has_moved() {
+    fn progress_has_a_forecast_and_names_the_brokers_of_a_long_wait() {
         let progress = Progress {
             begun: Duration::from_secs(10),
             told: Duration::ZERO,
+            advanced: (2, Duration::from_secs(30)),
             count: 8,
             bytes: Sum::Exactly(400_000_000),
         };
         let line = |seconds, done, bytes| progress.line(Duration::from_secs(seconds), done, bytes);
         assert_eq!(line(15, 0, 0), "0 of 8 partitions have moved, 0 of 400 MB");
         assert_eq!(line(30, 2, 100_000_000), "2 of 8 partitions have moved, 100 of 400 MB; about 60 s left");
+        let wait = |seconds| progress.wait(Duration::from_secs(seconds), &[4, 2].into_iter().collect());
+        assert_eq!(wait(59), None);
+        assert!(wait(60).unwrap().starts_with("; waiting for broker 2, broker 4 ("));
     }
 }
