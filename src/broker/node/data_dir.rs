@@ -7,6 +7,7 @@
     reason = "runs once at start and stop, before and after the shards"
 )]
 
+use ringlog_base::shared_names::{DIRECTORY_FORMAT, IDENTITY_FILES};
 use ringlog_base::{BrokerEpoch, TopicId};
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
@@ -39,12 +40,7 @@ pub(crate) struct DataDir {
     _lock: ringlog_rt::DirLock,
 }
 
-const FORMAT: u32 = 3;
-
 pub(crate) const LOG_DIR: &str = "log";
-const IDENTITY_FILE: &str = "ringlog.toml";
-/// A copy of the identity file. If either file is damaged or missing, the other replaces it.
-const IDENTITY_COPY: &str = "ringlog.toml.copy";
 /// Apache Kafka has this file in each of its log directories.
 const KAFKA_FILE: &str = "meta.properties";
 const CLEAN_MARKER: &str = "clean-shutdown";
@@ -74,7 +70,7 @@ impl DataDir {
         let identity = match &stored {
             Some(text) => check_identity(path, text, node_id, cluster_id)?,
             None => NodeIdentity {
-                format: FORMAT,
+                format: DIRECTORY_FORMAT,
                 node_id,
                 cluster_id: cluster_id.map_or_else(new_cluster_id, str::to_owned),
             },
@@ -150,7 +146,7 @@ fn refuse_older(path: &Path) -> String {
 pub fn refuse_kafka(path: &Path) -> Result<(), String> {
     let place = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let kafka = place.ancestors().find(|folder| folder.join(KAFKA_FILE).exists());
-    match kafka.filter(|_| !path.join(IDENTITY_FILE).exists()) {
+    match kafka.filter(|_| !path.join(IDENTITY_FILES[0]).exists()) {
         Some(kafka) => Err(format!(
             "data directory {}: an Apache Kafka has its data in {}; choose another folder (data.dir)",
             path.display(),
@@ -188,8 +184,8 @@ pub(crate) fn read_checked(file: &Path) -> Result<Option<String>, String> {
 
 /// Reads the text of the identity file, or of its copy if necessary. `None` if the directory has neither.
 pub(crate) fn read_identity(path: &Path) -> Result<Option<String>, String> {
-    let file = path.join(IDENTITY_FILE);
-    let why = match (read_checked(&file), read_checked(&path.join(IDENTITY_COPY))) {
+    let file = path.join(IDENTITY_FILES[0]);
+    let why = match (read_checked(&file), read_checked(&path.join(IDENTITY_FILES[1]))) {
         (Ok(Some(text)), _) | (_, Ok(Some(text))) => return Ok(Some(text)),
         (Ok(None), Ok(None)) => return Ok(None),
         (Err(why), _) | (_, Err(why)) => why,
@@ -198,7 +194,7 @@ pub(crate) fn read_identity(path: &Path) -> Result<Option<String>, String> {
     let is_plain = |text: &String| !text.contains('#') && text.contains("cluster_id");
     std::fs::read_to_string(&file).ok().filter(is_plain).map(Some).ok_or_else(|| {
         format!(
-            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = {FORMAT}, \
+            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = {DIRECTORY_FORMAT}, \
              node_id = N, and cluster_id = \"ID\" as the other nodes have it",
             file.display()
         )
@@ -208,7 +204,7 @@ pub(crate) fn read_identity(path: &Path) -> Result<Option<String>, String> {
 /// Rewrites the identity file and its copy if they differ from `text`. Startup continues if that fails, for example on
 /// a full disk.
 fn restore_identity(path: &Path, text: &str) {
-    for name in [IDENTITY_FILE, IDENTITY_COPY] {
+    for name in IDENTITY_FILES {
         let file = path.join(name);
         if read_checked(&file).is_ok_and(|there| there.as_deref() == Some(text)) {
             continue;
@@ -226,7 +222,7 @@ fn restore_identity(path: &Path, text: &str) {
 
 fn write_identity(path: &Path, identity: &NodeIdentity) -> std::io::Result<()> {
     let text = with_checksum(&toml::to_string(identity).map_err(std::io::Error::other)?);
-    [IDENTITY_FILE, IDENTITY_COPY].into_iter().try_for_each(|name| write_durably(path, name, &text))
+    IDENTITY_FILES.into_iter().try_for_each(|name| write_durably(path, name, &text))
 }
 
 /// Replaces the content of a small file that exists, which needs no space.
@@ -267,15 +263,15 @@ pub(crate) fn check_identity(
     node_id: i32,
     cluster_id: Option<&str>,
 ) -> Result<NodeIdentity, String> {
-    let place = path.join(IDENTITY_FILE);
+    let place = path.join(IDENTITY_FILES[0]);
     let failed = |error: toml::de::Error| format!("{}: {error}", place.display());
     // The format is read first, because another format may have other fields.
     let fields: toml::Table = toml::from_str(text).map_err(failed)?;
     match fields.get("format").and_then(toml::Value::as_integer) {
-        Some(format) if format < i64::from(FORMAT) => return Err(refuse_older(path)),
-        Some(format) if format > i64::from(FORMAT) => {
+        Some(format) if format < i64::from(DIRECTORY_FORMAT) => return Err(refuse_older(path)),
+        Some(format) if format > i64::from(DIRECTORY_FORMAT) => {
             return Err(format!(
-                "{}: format {format} is not one this build knows ({FORMAT})",
+                "{}: format {format} is not one this build knows ({DIRECTORY_FORMAT})",
                 place.display()
             ));
         }
@@ -342,10 +338,10 @@ mod tests {
     #[test]
     fn a_damaged_or_missing_identity_is_replaced_by_its_copy() {
         with_stopped("identity", |path, identity| {
-            let whole = std::fs::read(path.join(IDENTITY_FILE)).unwrap();
+            let whole = std::fs::read(path.join(IDENTITY_FILES[0])).unwrap();
             let mut flipped = whole.clone();
             flipped[40] ^= 1;
-            for name in [IDENTITY_FILE, IDENTITY_COPY] {
+            for name in IDENTITY_FILES {
                 for content in [None, Some(vec![]), Some(vec![0; whole.len()]), Some(flipped.clone())] {
                     std::fs::remove_file(path.join(name)).unwrap();
                     content.into_iter().for_each(|bytes| std::fs::write(path.join(name), bytes).unwrap());
@@ -353,11 +349,11 @@ mod tests {
                     assert_eq!(std::fs::read(path.join(name)).unwrap(), whole);
                 }
             }
-            for name in [IDENTITY_FILE, IDENTITY_COPY] {
+            for name in IDENTITY_FILES {
                 std::fs::write(path.join(name), &flipped).unwrap();
             }
             assert!(DataDir::open(path, 1, None).unwrap_err().contains("there is no sound copy"));
-            std::fs::write(path.join(IDENTITY_FILE), toml::to_string(&identity).unwrap()).unwrap();
+            std::fs::write(path.join(IDENTITY_FILES[0]), toml::to_string(&identity).unwrap()).unwrap();
             assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
         });
     }
@@ -400,7 +396,7 @@ mod tests {
                 ("4", "format 4 is not one this build knows"),
             ] {
                 let text = format!("format = {format}\nnode_id = 1\ncluster_id = \"c\"\n");
-                std::fs::write(path.join(IDENTITY_FILE), with_checksum(&text)).unwrap();
+                std::fs::write(path.join(IDENTITY_FILES[0]), with_checksum(&text)).unwrap();
                 assert_refused(path, why);
             }
         });
@@ -414,7 +410,7 @@ mod tests {
             with_stopped("older-files", |path, _| {
                 std::fs::create_dir_all(path.join("log/t-0")).unwrap();
                 std::fs::write(path.join(name), old).unwrap();
-                for lost in [IDENTITY_COPY, IDENTITY_FILE] {
+                for lost in IDENTITY_FILES.into_iter().rev() {
                     std::fs::remove_file(path.join(lost)).unwrap();
                     assert_refused(path, "before Ringlog 0.3.0");
                 }

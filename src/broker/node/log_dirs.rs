@@ -7,6 +7,7 @@ use crate::data_dir::{
     DataDir, LOG_DIR, check_identity, read_checked, read_identity, refuse_kafka, with_checksum, write_durably,
 };
 use ringlog_base::BrokerEpoch;
+use ringlog_base::shared_names::MEMBERSHIP_FILES;
 use ringlog_conf::BrokerConf;
 use ringlog_log::dirs::{Admission, Found, Membership, admit};
 use ringlog_metrics::dirs::{Absence, LogDirs};
@@ -17,8 +18,6 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// Two files with a directory's `Membership`. Either replaces the other.
-const MEMBERSHIP_FILES: [&str; 2] = ["directories", "directories.copy"];
 /// An empty file by which the operator says that a directory is on a new disk.
 const NEW_DISK_FILE: &str = "new-disk";
 /// A disk that doesn't answer within this time is offline.

@@ -22,3 +22,15 @@ pub const CORDON_KEY: &str = "cordoned.log.dirs";
 
 /// The dynamic setting that limits a broker's moves between its log directories, in bytes per second.
 pub const DIR_MOVE_RATE_KEY: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+
+/// The `format` in the identity files of this build.
+pub const DIRECTORY_FORMAT: u32 = 3;
+
+/// Says which node and cluster own a directory. In this pair of files and in the next two, either file replaces the other.
+pub const IDENTITY_FILES: [&str; 2] = ["ringlog.toml", "ringlog.toml.copy"];
+
+/// Lists a node's log directories by their IDs. Only a node that has had several directories has these files.
+pub const MEMBERSHIP_FILES: [&str; 2] = ["directories", "directories.copy"];
+
+/// The node's copy of the cluster's metadata log.
+pub const METADATA_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];

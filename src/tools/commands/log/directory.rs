@@ -3,6 +3,7 @@
 use super::journal::Journal;
 use super::partition::{Each, LogFacts, LogReader};
 use bytes::Bytes;
+use ringlog_base::shared_names::{DIRECTORY_FORMAT, IDENTITY_FILES, MEMBERSHIP_FILES, METADATA_FILES};
 use ringlog_base::{NodeId, Offset, Order, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
 use ringlog_log::dirs::{MOVES_DIR_NAME, MoveEntry, MoveStage};
@@ -11,13 +12,6 @@ use ringlog_wire::{DecodeError, Reader};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
-
-const IDENTITY_FILES: [&str; 2] = ["ringlog.toml", "ringlog.toml.copy"];
-/// The `format` in the identity files that this command can read.
-const FORMAT: i64 = 3;
-/// Only a node that has had several log directories has this file.
-const MEMBERSHIP_FILE: &str = "directories";
-const METADATA_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
 
 /// A log, and the name of its topic.
 #[derive(Clone, Debug)]
@@ -128,7 +122,7 @@ fn replay(log: &LogContent) -> Result<ClusterState, DecodeError> {
 impl Disk {
     fn open(path: &Path, problems: &mut Vec<String>, notes: &mut Vec<String>) -> Result<Self, String> {
         let ((node, format), log_dir) = (read_identity(path)?, path.join("log"));
-        if format != FORMAT {
+        if format != i64::from(DIRECTORY_FORMAT) {
             return Err(format!(
                 "{} has format {format}; read it with the program that wrote it",
                 path.display()
@@ -184,7 +178,7 @@ impl DataDir {
                 Err(problem) => return Err(problem),
             }
         }
-        let is_one_of_several = matches!(paths, [only] if only.join(MEMBERSHIP_FILE).exists());
+        let is_one_of_several = matches!(paths, [only] if only.join(MEMBERSHIP_FILES[0]).exists());
         if is_one_of_several {
             notes.push(
                 "this is one of several log directories; --config with the broker's file reads them all"

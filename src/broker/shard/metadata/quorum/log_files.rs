@@ -6,14 +6,13 @@
 use bytes::Bytes;
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_base::shared_names::METADATA_FILES;
 use ringlog_io::{File, IoError};
 use ringlog_quorum::{MergedLog, extend_crc};
 use ringlog_storage::{DataDir, read_whole};
 use std::cell::RefCell;
 use std::path::PathBuf;
 
-/// The files in the data directory.
-pub(super) const LOG_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
 /// Growth after which the log is rewritten.
 const COMPACT_BYTES: u64 = 8 << 20;
 /// Zeros that are written ahead of the log's end. They leave room to delete topics when the disk is full, and a
@@ -129,7 +128,7 @@ impl LogFiles {
 
     /// Writes a new log, and replaces the old one by it.
     pub(super) async fn rewrite(&self, whole: &Bytes) -> Result<(), IoError> {
-        let (files, zeros_end) = self.replace_files(&LOG_FILES, whole).await?;
+        let (files, zeros_end) = self.replace_files(&METADATA_FILES, whole).await?;
         let (end, crc, generation) =
             (whole.len() as u64, extend_crc(0, whole), self.open.borrow().generation + 1);
         self.open.replace(OpenFiles {
@@ -183,7 +182,7 @@ impl LogFiles {
     }
 
     pub(super) async fn read(&self) -> [ReadFile; 2] {
-        [self.read_file(LOG_FILES[0]).await, self.read_file(LOG_FILES[1]).await]
+        [self.read_file(METADATA_FILES[0]).await, self.read_file(METADATA_FILES[1]).await]
     }
 
     /// Opens the files that `read` has returned, and writes those again that don't have this log. `is_known` tells whether the
@@ -197,7 +196,7 @@ impl LogFiles {
     ) -> Result<(), IoError> {
         let MergedLog { log, frames, .. } = merged;
         let (mut files, mut zeros_end, mut bad) = (Vec::new(), u64::MAX, Vec::new());
-        for ((name, read), is_intact) in LOG_FILES.into_iter().zip(read).zip(is_intact) {
+        for ((name, read), is_intact) in METADATA_FILES.into_iter().zip(read).zip(is_intact) {
             // If both copies are damaged, the whole metadata log is replaced once the quorum's leader has sent its own.
             match read {
                 Ok((file, bytes)) if is_intact || log.damage.is_some() => {

@@ -1,10 +1,10 @@
 //! Connects the quorum's state machine with the files of its log: performs its writes, and has it take a snapshot when
 //! the log is long or damaged.
 
-use super::log_files::LOG_FILES;
 use super::metadata_log::MetadataLog;
 use super::{MetadataQuorum, State};
 use bytes::Bytes;
+use ringlog_base::shared_names::METADATA_FILES;
 use ringlog_quorum::QuorumInput;
 use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
@@ -43,7 +43,7 @@ impl MetadataQuorum {
         while self.has_voter() {
             let mib = u32::try_from(log.size_bytes() >> 20).unwrap_or(u32::MAX);
             self.node.world().sleep(CHECK_INTERVAL * mib.max(1)).await;
-            for name in LOG_FILES {
+            for name in METADATA_FILES {
                 if log.find_damage(name, is_replaced).await || log.has_outdated_dir() {
                     self.node.with_outbox(|out| self.compact(out));
                 }

@@ -5,9 +5,10 @@
 //! until the log is rewritten. A start takes the newest log.
 
 use super::history::HISTORY_FILE;
-use super::log_files::{LOG_FILES, LogFiles, ReadFile};
+use super::log_files::{LogFiles, ReadFile};
 use bytes::Bytes;
 use futures_lite::future::or;
+use ringlog_base::shared_names::METADATA_FILES;
 use ringlog_io::IoError;
 use ringlog_quorum::{LogContent, LogWrite, MergedLog, read_copies};
 use ringlog_shard_context::node::NodeContext;
@@ -159,7 +160,7 @@ impl MetadataLog {
                     Ok(()) => return Ok(true),
                     Err(error) => error,
                 },
-                None => IoError::NoSpace(LOG_FILES[0].into()),
+                None => IoError::NoSpace(METADATA_FILES[0].into()),
             };
             // There is no space for a new file, but the frame may still fit into the preallocated part of the old file.
             let error = match write.append.as_ref().filter(|_| error.is_shortage()) {
@@ -218,7 +219,7 @@ impl MetadataLog {
                 read.each_ref().map(|read| read.as_ref().map(|(_, bytes)| bytes.clone()).unwrap_or_default());
             let merged = read_copies(&contents, self.node.id());
             let merged = merged
-                .map_err(|error| format!("{}/{}: {error}. {WAY_OUT}", dir.state().path(), LOG_FILES[0]));
+                .map_err(|error| format!("{}/{}: {error}. {WAY_OUT}", dir.state().path(), METADATA_FILES[0]));
             found.push((dir, read, merged));
         }
         let is_used = |it: &MergedLog| !it.frames.is_empty() || it.log.damage.is_some();
@@ -254,7 +255,7 @@ impl MetadataLog {
         for (dir, read, own) in found.into_iter().filter(|_| merged.log.damage.is_none()) {
             let (read, is_intact) = match own {
                 Ok(own) if own.frames == merged.frames => (read, own.is_intact),
-                _ => (LOG_FILES.map(|name| Err(IoError::NotFound(name.into()))), [false; 2]),
+                _ => (METADATA_FILES.map(|name| Err(IoError::NotFound(name.into()))), [false; 2]),
             };
             if let Err(error) = self.open_in(dir, read, (&merged, is_intact), false).await {
                 dir.note_error(&error);
