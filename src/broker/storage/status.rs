@@ -27,7 +27,7 @@ pub(crate) enum Work {
     Checkpoint,
     Compaction,
     Repair,
-    /// The log is being copied to another directory. Compaction would make the copy start over.
+    /// The log is being copied to another directory. Compaction would make the copy start over. The copy yields to a truncation.
     Move,
     /// Compaction or a repair is renaming a new segment into place. No segment may be removed meanwhile.
     Replacement,

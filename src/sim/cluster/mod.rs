@@ -64,6 +64,8 @@ use super::moves;
 use super::net::Network;
 use super::workload::{EndTasksOnDrop, SimPartition, topic_name};
 use ringlog_base::SortedMap;
+use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
+use ringlog_cluster::ConfigTarget;
 use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
 use ringlog_wire::generated::create_topics_request::CreateTopicsRequest;
 use ringlog_wire::generated::create_topics_response::CreateTopicsResponse;
@@ -258,13 +260,14 @@ impl Cluster {
         if self.exec.chance(50) && self.layout.fault_plan != FaultPlan::DisksHang {
             self.spawn(reassignments::run(self.clone()));
         }
+        // The logs are small, so only throttled moves last long enough to meet truncations and elections.
+        if has_several_disks && self.exec.chance(70) {
+            self.limit_moves(1 << self.exec.below(18)).await;
+        }
         for node in self.nodes.iter().filter(|_| has_several_disks) {
             let (cluster, node) = (self.clone(), node.clone());
             self.spawn(async move {
                 moves::move_at_random(&cluster.exec, &node, 300_000, || !cluster.faults_over.get()).await;
-                if node.id() <= cluster.layout.brokers {
-                    moves::wait_for_moves(&cluster.exec, &node).await;
-                }
             });
         }
         if self.layout.fault_plan == FaultPlan::VotersChange {
@@ -283,6 +286,12 @@ impl Cluster {
         health::wait_until_healthy(&self).await;
         health::wait_until(&self, "records are acknowledged", async || self.acknowledged() > under_faults)
             .await;
+        if has_several_disks {
+            self.limit_moves(1 << 40).await;
+            for node in self.nodes.iter().filter(|node| node.id() <= self.layout.brokers) {
+                moves::wait_for_moves(&self.exec, node).await;
+            }
+        }
         self.exec.sleep(self.exec.micros(0, 200_000)).await;
         self.finish().await;
         if self.layout.fault_plan == FaultPlan::VotersChange {
@@ -342,6 +351,11 @@ impl Cluster {
             task.await;
             cluster.busy.set(cluster.busy.get() - 1);
         });
+    }
+
+    /// Throttles the moves between the disks of each broker.
+    async fn limit_moves(&self, bytes_per_second: u64) {
+        links::set(self, ConfigTarget::Brokers, DIR_MOVE_RATE_KEY, &bytes_per_second.to_string()).await;
     }
 
     /// Waits until all clients have completed their work. There are no more faults, so this must not take long.

@@ -278,6 +278,41 @@ fn a_disk_fails_during_a_move() {
 }
 
 #[test]
+fn a_deposed_leader_truncates_its_log_during_a_slow_move() {
+    run(Seeds::new(1, 12), LAYOUT, async |scene| {
+        let (cluster, node) = (&scene.cluster, &scene.node);
+        // A broker that has registered late leads nothing.
+        let Some((key, _)) = scene.entries().into_iter().find(|(_, it)| it.leader == NodeId(node.id()))
+        else {
+            return;
+        };
+        let (place, logs) =
+            ((0, key.partition.0), locate(&cluster.exec, node).await.expect("the broker serves"));
+        let log = logs.iter().find(|it| it.place.1 == place.1).expect("it has every partition");
+        let target = mount_point(usize::from(log.dir == mount_point(0)));
+        cluster.limit_moves(1).await;
+        cluster.exec.sleep(Duration::from_secs(1)).await;
+        assert_eq!(begin_move(&cluster.exec, node, &log.place, &target).await, Some(0));
+        for other in scene.others() {
+            cluster.network.cut(node.host(), other.host());
+            cluster.network.cut(other.host(), node.host());
+        }
+        assert_ne!(Producer::new(cluster.clone(), 9_000, place).send_to(node).await, 0);
+        scene.write(place).await;
+        cluster.network.repair_all();
+        health::wait_until_healthy(cluster).await;
+        assert!(locate(&cluster.exec, node).await.expect("the broker serves").iter().any(|it| it.is_future));
+        cluster.limit_moves(1 << 40).await;
+        assert!(
+            wait_for_moves(&cluster.exec, node)
+                .await
+                .iter()
+                .any(|it| it.place == log.place && it.dir == target)
+        );
+    });
+}
+
+#[test]
 fn a_disk_that_was_late_has_the_metadata_when_the_other_one_is_lost() {
     Seeds::new(2, 12).run(|seed| {
         run_scenario(seed, ClusterLayout { brokers: 1, factor: 1, min_isr: 1, ..LAYOUT }, async |cluster| {

@@ -72,6 +72,7 @@ impl Shared {
             Truncation::Restart(at) => self.of(key).restart_after(key, at, prior),
             Truncation::To(_) => self.of(key).truncate(key, truncation),
         }
+        self.moves.wake();
     }
 
     fn end_switch(&self, key: TopicPartition) {

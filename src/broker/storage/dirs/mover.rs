@@ -78,6 +78,11 @@ impl Mover<'_> {
         self.shared.moves.target(self.key) == Some(self.to)
     }
 
+    /// Whether the copy has to let go of the log. A truncation waits for that, and the last step waits for the truncation.
+    fn must_yield(&self) -> bool {
+        !self.is_wanted() || self.source.awaits_truncation(self.key)
+    }
+
     /// Returns whether an event has happened before the time was over.
     async fn within(&self, time: Duration, event: impl Future) -> bool {
         let happened = async {
@@ -92,7 +97,7 @@ impl Mover<'_> {
     }
 
     async fn pause(&self, time: Duration) {
-        self.within(time, self.shared.moves.until(|| !self.is_wanted())).await;
+        self.within(time, self.shared.moves.until(|| self.must_yield())).await;
     }
 
     fn target_error(&self, error: &StorageError) -> End {
@@ -132,16 +137,29 @@ impl Mover<'_> {
 
     /// Completes the copy. Returns its end offset, and leaves the original departing.
     async fn prepare(&self, mut copy: LogCopy) -> Result<Offset, End> {
+        let _turn = self.unless_cancelled(self.shared.moves.turn()).await?;
+        loop {
+            self.unless_cancelled(self.source.wait_for_truncation(self.key)).await?;
+            if let Some(end) = self.complete(&mut copy).await? {
+                return Ok(end);
+            }
+        }
+    }
+
+    async fn unless_cancelled<T>(&self, event: impl Future<Output = T>) -> Result<T, End> {
         let cancelled = async {
             self.shared.moves.until(|| !self.is_wanted()).await;
-            None
+            Err(End::Cancelled)
         };
-        let _turn =
-            or(cancelled, async { Some(self.shared.moves.turn().await) }).await.ok_or(End::Cancelled)?;
+        or(cancelled, async { Ok(event.await) }).await
+    }
+
+    /// Like `prepare`, but returns `None` when the copy has to yield.
+    async fn complete(&self, copy: &mut LogCopy) -> Result<Option<Offset>, End> {
         let gone = || End::GivenUp("the log is offline".to_owned());
         let _claim = self.source.claim_for_move(self.key).ok_or_else(gone)?;
         let (mut last_lag, mut patience) = (None, SWITCH_PATIENCE);
-        while self.is_wanted() {
+        while !self.must_yield() {
             let snapshot = self.source.snapshot(self.key).ok_or_else(gone)?;
             if self.target.has_failed() || self.target.is_nearly_full() {
                 return Err(End::GivenUp("the target is offline or nearly full".to_owned()));
@@ -156,18 +174,18 @@ impl Mover<'_> {
                     let end = checkpoint.durable;
                     self.shared.moves.begin_switch(self.key);
                     let finish = async {
-                        self.round(&mut copy, snapshot, false).await?;
+                        self.round(copy, snapshot, false).await?;
                         copy.finish(checkpoint).await.map_err(CopyError::Target)
                     };
                     match self.finish_in_time(finish, patience).await {
-                        Ok(true) => return Ok(end),
+                        Ok(true) => return Ok(Some(end)),
                         outcome => {
                             patience = (2 * patience).min(HANG_TIME);
                             outcome.map(drop)
                         }
                     }
                 }
-                None => self.round(&mut copy, snapshot, lag > UNPACED_BYTES_MAX).await,
+                None => self.round(copy, snapshot, lag > UNPACED_BYTES_MAX).await,
             };
             match outcome {
                 Err(CopyError::Target(error)) => return Err(self.target_error(&error)),
@@ -181,7 +199,7 @@ impl Mover<'_> {
             }
             self.throttle().await;
         }
-        Err(End::Cancelled)
+        Ok(None)
     }
 
     async fn round(
@@ -204,7 +222,7 @@ impl Mover<'_> {
                 self.throttle().await;
             }
             began.set(world.mono());
-            self.is_wanted() && !self.target.is_nearly_full() && !self.source.has_failed()
+            !self.must_yield() && !self.target.is_nearly_full() && !self.source.has_failed()
         };
         let outcome = copy.catch_up(snapshot, (world, &mut self.target.work_memory()), &pace).await;
         moves.set_copied(self.key, copy.progress());
@@ -216,7 +234,7 @@ impl Mover<'_> {
         let (moves, now) = (&self.shared.moves, self.shared.world.mono());
         let until = moves.paid_until();
         if until > now {
-            self.within(until - now, moves.until(|| !self.is_wanted() || moves.paid_until() < until)).await;
+            self.within(until - now, moves.until(|| self.must_yield() || moves.paid_until() < until)).await;
         }
     }
 

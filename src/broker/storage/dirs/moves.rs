@@ -133,6 +133,11 @@ impl Moves {
         self.moves.borrow_mut().get_mut(&key)?.switch.take()?
     }
 
+    /// Lets the tasks look again at what they wait for.
+    pub(super) fn wake(&self) {
+        self.changed.notify();
+    }
+
     pub(super) async fn until(&self, condition: impl FnMut() -> bool) {
         self.changed.until(condition).await;
     }

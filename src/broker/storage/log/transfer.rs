@@ -2,7 +2,7 @@
 //!
 //! The copy has the same segments with the same bytes, all in their files, and gets the original's checkpoint. So it keeps
 //! the producers and leader epochs that its remaining batches don't show. Each round brings it up to a snapshot of the
-//! original. A segment that was deleted, truncated or rewritten meanwhile is a new segment, so nothing has to wait for a move.
+//! original. A segment that was deleted, truncated or rewritten meanwhile is a new segment, and is copied again.
 
 use super::checkpoint::CheckpointJob;
 use super::reader::SegmentReader;
