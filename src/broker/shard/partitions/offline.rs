@@ -104,6 +104,10 @@ impl OfflineReplicas {
         self.homeless.borrow().get(&key).copied().unwrap_or(otherwise)
     }
 
+    fn lacks_disk(&self, key: TopicPartition) -> bool {
+        self.homeless.borrow().contains_key(&key) || self.replicas.storage().is_offline(key)
+    }
+
     /// What the active controller has to learn about a replica, if anything.
     fn news(&self, key: TopicPartition) -> Option<ReplicaHealth> {
         // A broker without any directory is fenced, and ends.
@@ -181,7 +185,8 @@ impl OfflineReplicas {
 
     pub(super) fn condition(&self) -> Option<Condition> {
         let (view, mut names) = (self.node.view().read(), PartitionNames::default());
-        for key in self.offline.borrow().iter() {
+        // A replica whose disk work is only overdue hasn't lost its disk.
+        for key in self.offline.borrow().iter().filter(|key| self.lacks_disk(**key)) {
             view.topic_by_id(key.topic).into_iter().for_each(|topic| names.add(&topic.name, key.partition.0));
         }
         (names.count > 0).then_some(Condition::ReplicasOffline(names))
