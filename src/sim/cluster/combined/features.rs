@@ -16,9 +16,10 @@ pub(super) enum Feature {
     Quotas,
     Moves,
     Retention,
+    SeveralDisks,
 }
 
-const ALL: [Feature; 11] = [
+const ALL: [Feature; 12] = [
     Feature::Transactions,
     Feature::Compaction,
     Feature::DeleteRecords,
@@ -30,6 +31,7 @@ const ALL: [Feature; 11] = [
     Feature::Quotas,
     Feature::Moves,
     Feature::Retention,
+    Feature::SeveralDisks,
 ];
 
 pub(super) type Features = SortedSet<Feature>;

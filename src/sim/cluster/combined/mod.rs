@@ -97,7 +97,7 @@ fn run(seed: u64) -> Vec<Features> {
     let (draw, layout) = (Draw::new(&exec, seed), ClusterLayout::draw(&exec));
     let plan = Plan { layout, interval_ms: 500 << exec.below(2), is_tight: exec.chance(50) };
     tracing::info!(?draw, "the features are drawn");
-    run_configured_site(&exec, plan, configure, async |site| {
+    run_configured_site(&exec, plan, configure, draw.has(Feature::SeveralDisks), async |site| {
         // A broker that knows the topic then knows the group's settings too.
         jobs::configure_group(&site, &draw).await;
         create_topic(&site, &draw).await;

@@ -91,6 +91,9 @@ impl Primary {
         cluster.faults_over.set(false);
         cluster.ending.set(false);
         site.bucket.set_fault_percent(site.exec.below(6));
+        if self.draw.has(Feature::SeveralDisks) {
+            cluster.limit_moves(4096 << site.exec.below(10)).await;
+        }
         cluster.spawn(self.clone().write());
         cluster.spawn(browse(site.clone()));
         self.jobs.start();
@@ -143,6 +146,7 @@ impl Primary {
         loop {
             self.note(Feature::Transactions, site.work().aborts > 0);
             self.note(Feature::Compaction, site.work().gaps > 0);
+            self.note(Feature::SeveralDisks, site.work().disk_moves > 0);
             self.note(Feature::Tiering, has_tiered(site, &self.draw, self.inherited));
             self.note(Feature::ShareGroups, self.jobs.have_progressed());
             self.note(Feature::Quotas, quotas::has_throttled(site));

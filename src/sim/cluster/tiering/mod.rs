@@ -69,6 +69,8 @@ pub(super) struct Work {
     /// Fetches with aborted records, and fetches with gaps that compaction has left.
     pub(super) aborts: u64,
     pub(super) gaps: u64,
+    /// Replicas that have moved to another disk of their broker.
+    pub(super) disk_moves: u64,
     /// Fetches below the leader's local log: those with records, with aborted records, and with an error of the store.
     pub(super) cold_reads: u64,
     cold_aborts: u64,
@@ -91,6 +93,8 @@ struct Setup {
     number: i32,
     /// Adds the scenario's own settings to those of the brokers.
     configure: fn(&mut ConfigLayers),
+    /// Whether each broker has two disks, between which its replicas keep moving.
+    moves_logs: bool,
 }
 
 impl Setup {
@@ -118,16 +122,17 @@ pub(super) fn named(place: SimPartition) -> Place {
 
 /// Runs a scenario with a cluster that has just been started.
 fn run_site<T>(exec: &Exec, plan: Plan, scenario: impl AsyncFnOnce(Rc<Site>) -> T) -> T {
-    run_configured_site(exec, plan, |_| {}, scenario)
+    run_configured_site(exec, plan, |_| {}, false, scenario)
 }
 
 pub(super) fn run_configured_site<T>(
     exec: &Exec,
     plan: Plan,
     configure: fn(&mut ConfigLayers),
+    moves_logs: bool,
     scenario: impl AsyncFnOnce(Rc<Site>) -> T,
 ) -> T {
-    let setup = Setup { number: 0, configure };
+    let setup = Setup { number: 0, configure, moves_logs };
     let (_end, network) = (EndTasksOnDrop(exec.clone()), CloseNetworkOnDrop(Network::new(exec)));
     exec.run(
         scenario(Site::launch(exec, &network.0, Bucket::new(exec), plan, setup, Rc::default())),
@@ -163,6 +168,7 @@ impl Site {
             let shards = 1 + u16::from(exec.chance(40));
             let node = SimNode::on_host(network, exec, conf, shards, Host(200 * number + id));
             node.bucket.get_or_init(|| bucket.for_broker());
+            node.add_disks(setup.moves_logs.into());
             node.launch();
             node
         };
@@ -172,7 +178,19 @@ impl Site {
         let site = Rc::new(Site { cluster, exec: exec.clone(), plan, bucket, tasks, ledgers, setup, work });
         exec.spawn(tasks, watch::replicas(site.clone()));
         exec.spawn(tasks, watch::store(site.clone()));
+        for node in site.cluster.nodes.iter().filter(|it| setup.moves_logs && it.id() <= layout.brokers) {
+            exec.spawn(tasks, site.clone().move_logs(node.clone()));
+        }
         site
+    }
+
+    async fn move_logs(self: Rc<Self>, node: Rc<SimNode>) {
+        loop {
+            let until = self.exec.now() + Duration::from_secs(3);
+            let moved =
+                crate::moves::move_at_random(&self.exec, &node, 300_000, || self.exec.now() < until).await;
+            self.work.borrow_mut().disk_moves += moved;
+        }
     }
 
     /// Starts a second cluster, with empty disks and the same place in the store.
