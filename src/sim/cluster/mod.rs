@@ -354,7 +354,9 @@ impl Cluster {
     }
 
     /// Throttles the moves between the disks of each broker.
-    async fn limit_moves(&self, bytes_per_second: u64) {
+    async fn limit_moves(self: &Rc<Self>, bytes_per_second: u64) {
+        health::wait_until(self, "the first node serves", async || self.nodes[0].first_shard().is_some())
+            .await;
         links::set(self, ConfigTarget::Brokers, DIR_MOVE_RATE_KEY, &bytes_per_second.to_string()).await;
     }
 
