@@ -27,7 +27,7 @@ pub(crate) enum Work {
     Checkpoint,
     Compaction,
     Repair,
-    /// The log is being copied to another directory. Compaction would make the copy start over. The copy yields to a truncation.
+    /// The log is being copied to another directory. Compaction would make the copy start over.
     Move,
     /// Compaction or a repair is renaming a new segment into place. No segment may be removed meanwhile.
     Replacement,
@@ -84,7 +84,7 @@ impl LogStatus {
         self.0.released.until(|| !self.has(work)).await;
     }
 
-    /// Waits until all work has ended, except the kinds that the caller holds itself.
+    /// Waits until all work has ended, except the kinds that the caller holds itself or doesn't mind.
     pub(crate) async fn wait_for_all(&self, own: &[Work]) {
         let is_own = |kind: usize| own.iter().any(|work| *work as usize == kind);
         let is_idle = || (0..KINDS).all(|kind| self.0.claims[kind].get() == 0 || is_own(kind));

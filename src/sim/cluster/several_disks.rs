@@ -278,7 +278,7 @@ fn a_disk_fails_during_a_move() {
 }
 
 #[test]
-fn a_deposed_leader_truncates_its_log_during_a_slow_move() {
+fn a_deposed_leader_truncates_its_log_during_a_move_that_is_slow_or_hangs() {
     run(Seeds::new(1, 12), LAYOUT, async |scene| {
         let (cluster, node) = (&scene.cluster, &scene.node);
         // A broker that has registered late leads nothing.
@@ -289,19 +289,28 @@ fn a_deposed_leader_truncates_its_log_during_a_slow_move() {
         let (place, logs) =
             ((0, key.partition.0), locate(&cluster.exec, node).await.expect("the broker serves"));
         let log = logs.iter().find(|it| it.place.1 == place.1).expect("it has every partition");
-        let target = mount_point(usize::from(log.dir == mount_point(0)));
+        let to = usize::from(log.dir == mount_point(0));
+        let target = mount_point(to);
         cluster.limit_moves(1).await;
         cluster.exec.sleep(Duration::from_secs(1)).await;
         assert_eq!(begin_move(&cluster.exec, node, &log.place, &target).await, Some(0));
+        if cluster.exec.chance(50) {
+            cluster.exec.sleep(Duration::from_secs(1)).await;
+            node.disks()[to].inject_fault(0, DiskFault::Stalls);
+            cluster.limit_moves(1 << 40).await;
+        }
         for other in scene.others() {
             cluster.network.cut(node.host(), other.host());
             cluster.network.cut(other.host(), node.host());
         }
         assert_ne!(Producer::new(cluster.clone(), 9_000, place).send_to(node).await, 0);
         scene.write(place).await;
+        let is_in_sync = async || !scene.out_of_sync().contains(&key);
+        health::wait_until(cluster, "the replica has left the ISR", async || !is_in_sync().await).await;
         cluster.network.repair_all();
-        health::wait_until_healthy(cluster).await;
+        health::wait_until(cluster, "the replica is in sync again", is_in_sync).await;
         assert!(locate(&cluster.exec, node).await.expect("the broker serves").iter().any(|it| it.is_future));
+        node.clear_disk_fault();
         cluster.limit_moves(1 << 40).await;
         assert!(
             wait_for_moves(&cluster.exec, node)

@@ -78,7 +78,7 @@ impl Mover<'_> {
         self.shared.moves.target(self.key) == Some(self.to)
     }
 
-    /// Whether the copy has to let go of the log. A truncation waits for that, and the last step waits for the truncation.
+    /// Whether the copy has to give up its turn. It would have to repeat what it copies beside a truncation.
     fn must_yield(&self) -> bool {
         !self.is_wanted() || self.source.awaits_truncation(self.key)
     }
@@ -137,9 +137,10 @@ impl Mover<'_> {
 
     /// Completes the copy. Returns its end offset, and leaves the original departing.
     async fn prepare(&self, mut copy: LogCopy) -> Result<Offset, End> {
-        let _turn = self.unless_cancelled(self.shared.moves.turn()).await?;
         loop {
+            // A truncation on a full disk may need the space that other moves free, so the turn comes after it.
             self.unless_cancelled(self.source.wait_for_truncation(self.key)).await?;
+            let _turn = self.unless_cancelled(self.shared.moves.turn()).await?;
             if let Some(end) = self.complete(&mut copy).await? {
                 return Ok(end);
             }

@@ -202,10 +202,10 @@ impl LogStorage {
         self.engine.logs.get(key).map(|log| log.durable())
     }
 
-    /// Has a segment repaired that a copy couldn't read, unless the segment has left the log.
+    /// Has a segment repaired that a copy couldn't read, unless the segment has left the log or may be leaving it.
     pub(crate) fn note_copy_error(&self, key: TopicPartition, error: &CopyError) {
         if let CopyError::Source(error, layout) = error
-            && self.engine.logs.get(key).is_some_and(|log| log.has_segment(layout))
+            && self.engine.logs.get(key).is_some_and(|log| log.has_segment(layout) && !log.is_truncating())
         {
             self.engine.note_damage(key, error);
         }

@@ -173,7 +173,8 @@ impl TruncationRun {
         self.exclusive = Some(claim);
         // Wake a compaction run that waits for a checkpoint, because no checkpoint is written during the truncation.
         engine.signals.checkpointed.notify();
-        status.wait_for_all(&[Work::Truncation, Work::Exclusive]).await;
+        // A move only reads these files, and may be waiting for a disk that hangs.
+        status.wait_for_all(&[Work::Truncation, Work::Exclusive, Work::Move]).await;
         let to = match self.truncation {
             Truncation::To(to) => to,
             Truncation::Restart(at) => {
