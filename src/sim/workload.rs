@@ -204,7 +204,7 @@ impl SimRun {
                 self.spawn(groups::run_member(self.clone(), number, shared));
             }
         }
-        let is_mixed = exec.chance(40);
+        let is_mixed = exec.chance(50);
         if is_mixed {
             let shared = self.partitions_of(0);
             for number in 0..2 + exec.below(4) {
