@@ -16,7 +16,7 @@ pub(super) fn find_goals(all: &mut [Subtopology], processes: &Processes) {
         extras.into_iter().for_each(|index| takers[index].push(member));
     }
     for (subtopology, takers) in all.iter_mut().zip(takers) {
-        even_out(&mut subtopology.tasks, &takers, processes.of.len());
+        even_out(&mut subtopology.tasks, &takers, processes);
     }
 }
 
@@ -100,7 +100,8 @@ fn add_extra(extras: &mut [SortedSet<usize>], member: usize, index: usize) {
 type Choose<'a> = dyn FnMut(&Placement, &dyn Fn(&usize) -> bool) -> Option<usize> + 'a;
 
 /// Takes the tasks of one subtopology from the members that have too many. `takers` get an extra task.
-fn even_out(tasks: &mut [Placement], takers: &[usize], count: usize) {
+fn even_out(tasks: &mut [Placement], takers: &[usize], processes: &Processes) {
+    let count = processes.of.len();
     let (each, held) = ((tasks.len() / count).cast_signed(), counts(tasks));
     let mut room: SortedMap<usize, isize> =
         (0..count).take_while(|_| each > 0).map(|member| (member, each)).collect();
@@ -118,11 +119,15 @@ fn even_out(tasks: &mut [Placement], takers: &[usize], count: usize) {
         }
     };
     pass(|_| true, &mut |task, has_room| task.active.into_iter().chain(task.holders()).find(has_room));
-    let mut any = |_: &Placement, has_room: &dyn Fn(&usize) -> bool| {
-        while open.pop_if(|member| !has_room(member)).is_some() {}
-        open.last().copied()
-    };
-    // A task that is warming up changes its goal last, because that wastes the copy.
-    pass(|task| task.warmup.is_none(), &mut any);
-    pass(|_| true, &mut any);
+    // A sibling thread is the last choice, because it needs a relay. Two processes that relay for each other would swap tasks forever.
+    for takes_siblings in [false, true] {
+        let mut any = |task: &Placement, has_room: &dyn Fn(&usize) -> bool| {
+            while open.pop_if(|member| !has_room(member)).is_some() {}
+            let avoided = task.active.filter(|_| !takes_siblings).map(|member| processes.of[member]);
+            open.iter().copied().rfind(|member| Some(processes.of[*member]) != avoided && has_room(member))
+        };
+        // A task that is warming up changes its goal last, because that wastes the copy.
+        pass(|task| task.warmup.is_none(), &mut any);
+        pass(|_| true, &mut any);
+    }
 }

@@ -202,6 +202,19 @@ fn any_changes_end_in_a_balanced_assignment_that_stays() {
 }
 
 #[test]
+fn two_instances_with_a_new_thread_each_exchange_their_tasks_without_a_relay() {
+    let mut input = input(&[(4, true)], &[0, 1], 0);
+    settle(&mut input);
+    input.members.extend([1, 0].map(member));
+    step(&mut input);
+    assert_eq!(count(&input, Role::Warmup), [0, 0, 1, 1]);
+    input.members.swap(2, 3);
+    input.members[2..].iter_mut().for_each(|it| it.tasks.clear());
+    step(&mut input);
+    assert_eq!(count(&input, Role::Warmup), [0, 0, 1, 1]);
+}
+
+#[test]
 fn few_tasks_are_shared_by_the_instances_and_not_only_by_their_threads() {
     let mut input = input(&[(4, true)], &[0; 4], 0);
     step(&mut input);
