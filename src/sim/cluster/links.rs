@@ -200,7 +200,7 @@ fn prompt_acknowledgements(seed: u64) {
     });
 }
 
-pub(super) async fn set(cluster: &Cluster, target: ConfigTarget, name: &str, value: &str) {
+async fn set(cluster: &Cluster, target: ConfigTarget, name: &str, value: &str) {
     let edits = vec![(name.to_owned(), ConfigEdit::Set(value.to_owned()))];
     cluster.nodes[0].first_shard().expect("it serves").command(Command::EditConfigs { target, edits }).await;
 }

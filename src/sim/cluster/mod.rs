@@ -65,7 +65,7 @@ use super::net::Network;
 use super::workload::{EndTasksOnDrop, SimPartition, topic_name};
 use ringlog_base::SortedMap;
 use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
-use ringlog_cluster::ConfigTarget;
+use ringlog_cluster::{Command, ConfigEdit, ConfigTarget};
 use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
 use ringlog_wire::generated::create_topics_request::CreateTopicsRequest;
 use ringlog_wire::generated::create_topics_response::CreateTopicsResponse;
@@ -357,7 +357,9 @@ impl Cluster {
     async fn limit_moves(self: &Rc<Self>, bytes_per_second: u64) {
         health::wait_until(self, "the first node serves", async || self.nodes[0].first_shard().is_some())
             .await;
-        links::set(self, ConfigTarget::Brokers, DIR_MOVE_RATE_KEY, &bytes_per_second.to_string()).await;
+        let edits = vec![(DIR_MOVE_RATE_KEY.to_owned(), ConfigEdit::Set(bytes_per_second.to_string()))];
+        let shard = self.nodes[0].first_shard().expect("it serves");
+        shard.command(Command::EditConfigs { target: ConfigTarget::Brokers, edits }).await;
     }
 
     /// Waits until all clients have completed their work. There are no more faults, so this must not take long.
