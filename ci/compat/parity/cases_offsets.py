@@ -1,4 +1,6 @@
 """ListOffsets, OffsetForLeaderEpoch, DeleteRecords and InitProducerId: rows 57 and 94 to 99."""
+import time
+
 from calls import case
 from client import batch, record
 
@@ -62,6 +64,8 @@ def list_offsets_by_time(b):
 def list_offsets_append_time(b):
     t = b.topic("la", message_timestamp_type="LogAppendTime")
     b.produce(t, batch([record(n, timestamp=n) for n in range(5)], time=T0))
+    # Two batches that are appended in the same millisecond share the largest timestamp.
+    time.sleep(0.01)
     b.produce(t, batch([record(n, timestamp=n) for n in range(5)], time=T0, gzip=True))
     for timestamp in (0, T0, -3, 2**61):
         yield f"{timestamp}", b.list_offsets(t, timestamp)
