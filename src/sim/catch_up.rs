@@ -12,7 +12,8 @@ use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use ringlog_wire::generated::fetch_request::FetchPartition;
 use ringlog_wire::generated::{FetchResponse, ProduceResponse};
 
-const PARTITIONS: u8 = 32;
+/// With few partitions, the sweeps hide whether the partitions of a fetch take turns.
+const PARTITIONS: u8 = 96;
 const BATCHES: usize = 300;
 const RECORD_BYTES: usize = 4000;
 const FETCH_BYTES: i32 = 512 << 10;
