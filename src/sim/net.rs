@@ -101,6 +101,10 @@ struct NetworkState {
     small_mtus: RefCell<SortedSet<Host>>,
     /// How many of a hundred packets between nodes are lost.
     loss_percent: Cell<u64>,
+    /// How long the next packet between two nodes takes.
+    next_stall: Cell<Option<Duration>>,
+    /// New connections between nodes wait until this time.
+    stalled_until: Cell<Duration>,
     /// Nodes with a slow name server, and how long a lookup takes.
     lookup_times: RefCell<SortedMap<Host, Duration>>,
     /// The time at which a DNS lookup completes, by host and address.
@@ -181,6 +185,12 @@ impl Network {
         self.state.loss_percent.set(percent);
     }
 
+    /// Stalls the connection that sends the next packet between two nodes, as if that packet were lost several times.
+    /// New connections wait for the end of the stall, as if their SYN were lost too. Other connections go on.
+    pub fn stall_next_connection(&self, time: Duration) {
+        self.state.next_stall.set(Some(time));
+    }
+
     /// Makes a node's DNS lookups take this long. A process waits only for the first lookup of each name.
     pub fn slow_down_lookups(&self, host: Host, time: Duration) {
         self.state.lookup_times.borrow_mut().insert(host, time);
@@ -235,6 +245,13 @@ impl Network {
         while percent > 0 && from != CLIENTS && to != CLIENTS && self.exec.chance(percent) {
             self.exec.sleep(pause).await;
             pause *= 2;
+        }
+        if from != CLIENTS
+            && to != CLIENTS
+            && let Some(time) = self.state.next_stall.take()
+        {
+            self.state.stalled_until.set(self.exec.now() + time);
+            self.exec.sleep(time).await;
         }
         poll_fn(|context| {
             let is_blocked = self.is_cut(from, to) || side == Side::Accepted && self.is_port_closed(from, to);
@@ -337,7 +354,8 @@ impl Network {
             )));
         }
         let until = self.exec.now() + patience;
-        self.exec.sleep(self.exec.micros(20, 400)).await;
+        let stall = self.state.stalled_until.get().saturating_sub(self.exec.now());
+        self.exec.sleep(stall.min(patience) + self.exec.micros(20, 400)).await;
         let found = self.state.listeners.borrow().get(address).cloned();
         let unreachable = || Err(NetError::Unreachable(address.to_owned()));
         let Some((to, handler)) = found else {
@@ -348,7 +366,8 @@ impl Network {
             }
             return Err(NetError::Refused(address.to_owned()));
         };
-        if self.is_cut(from, to) || self.is_cut(to, from) || self.is_port_closed(from, to) {
+        if stall > patience || self.is_cut(from, to) || self.is_cut(to, from) || self.is_port_closed(from, to)
+        {
             self.exec.sleep(until.saturating_sub(self.exec.now())).await;
             return unreachable();
         }

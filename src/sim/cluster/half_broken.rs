@@ -217,6 +217,21 @@ fn lost_packets_move_no_leader() {
 }
 
 #[test]
+fn one_stalled_connection_moves_no_leader() {
+    Seeds::new(1, 4).run(|seed| {
+        run(seed, PARTITIONS, async |cluster, _| {
+            let before = leaders(cluster, 1).await;
+            for _ in 0..40 {
+                // A packet that is lost three times takes this long.
+                cluster.network.stall_next_connection(7 * SECOND / 4);
+                cluster.exec.sleep(cluster.exec.micros(8_000_000, 10_000_000)).await;
+            }
+            assert_eq!(leaders(cluster, 1).await, before);
+        });
+    });
+}
+
+#[test]
 fn a_new_process_is_not_ready_before_the_others_reach_it() {
     run(0, PARTITIONS, async |cluster, node| {
         node.end(ProcessEnd::Stop).await;
