@@ -12,7 +12,7 @@ use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use ringlog_wire::generated::fetch_request::FetchPartition;
 use ringlog_wire::generated::{FetchResponse, ProduceResponse};
 
-/// With few partitions, the sweeps hide whether the partitions of a fetch take turns.
+/// The test needs many partitions: with 32, the number of reads stays low even if the broker doesn't rotate them.
 const PARTITIONS: u8 = 96;
 const BATCHES: usize = 300;
 const RECORD_BYTES: usize = 4000;

@@ -101,9 +101,9 @@ struct NetworkState {
     small_mtus: RefCell<SortedSet<Host>>,
     /// How many of a hundred packets between nodes are lost.
     loss_percent: Cell<u64>,
-    /// How long the next packet between two nodes takes.
+    /// The delay for the next packet between any two nodes.
     next_stall: Cell<Option<Duration>>,
-    /// New connections between nodes wait until this time.
+    /// The time at which the current stall ends. Nodes can't open new connections before then.
     stalled_until: Cell<Duration>,
     /// Nodes with a slow name server, and how long a lookup takes.
     lookup_times: RefCell<SortedMap<Host, Duration>>,
@@ -185,8 +185,8 @@ impl Network {
         self.state.loss_percent.set(percent);
     }
 
-    /// Stalls the connection that sends the next packet between two nodes, as if that packet were lost several times.
-    /// New connections wait for the end of the stall, as if their SYN were lost too. Other connections go on.
+    /// Delays the next packet between any two nodes, which stalls its connection as repeated retransmissions would.
+    /// Attempts to connect also wait until the stall ends, as after a lost SYN. Other open connections are unaffected.
     pub fn stall_next_connection(&self, time: Duration) {
         self.state.next_stall.set(Some(time));
     }

@@ -222,7 +222,7 @@ fn one_stalled_connection_moves_no_leader() {
         run(seed, PARTITIONS, async |cluster, _| {
             let before = leaders(cluster, 1).await;
             for _ in 0..40 {
-                // A packet that is lost three times takes this long.
+                // Three retransmissions take 0.25 + 0.5 + 1 s.
                 cluster.network.stall_next_connection(7 * SECOND / 4);
                 cluster.exec.sleep(cluster.exec.micros(8_000_000, 10_000_000)).await;
             }
