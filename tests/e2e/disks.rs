@@ -90,6 +90,8 @@ fn a_single_broker_does_not_choose_between_disks_that_have_run_without_each_othe
 fn log_verify_reads_all_disks_and_misses_only_what_none_of_them_has() {
     let cluster = start(TestDir::new("disks-verify"), &["a", "b"]);
     fill(&cluster);
+    // A directory that is busy at the moment gets fewer new replicas.
+    cluster.expect("disk balance 1", "");
     let scratch = cluster.stop();
     let [a, b] = ["a", "b"].map(|name| scratch.0.join(name).display().to_string());
     let run = |command: &str, dirs: &str| {
