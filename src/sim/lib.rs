@@ -27,6 +27,7 @@ mod fetches;
 pub mod groups;
 pub mod history;
 mod link;
+mod many_shards;
 mod member_requests;
 mod metadata_files;
 mod mixed;

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_types,
-    reason = "only AlterReplicaLogDirs and the creation of a replica take the lock"
+    reason = "only AlterReplicaLogDirs, and a replica that comes, moves or goes, take a lock"
 )]
 
 use super::counter::{Counter, Gauge};
@@ -12,7 +12,7 @@ use super::families::{
 };
 use super::table::Decimal;
 use super::text::MetricsText;
-use ringlog_base::{ShardId, SortedMap};
+use ringlog_base::{ShardId, SortedMap, TopicId};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -52,6 +52,8 @@ pub struct DirShare {
     /// The highest dirty ratio of a compacted log in millionths, and the number of logs that can't be compacted.
     pub dirty_millionths: Gauge,
     pub uncompactable: Gauge,
+    /// 1 while the shard compacts a log.
+    pub compactions: Gauge,
     /// 1 while the shard's writes hang.
     pub hangs: Gauge,
     /// The load of all shards, as this shard has last seen it.
@@ -145,6 +147,8 @@ pub struct LogDirs {
     /// The directories that AlterReplicaLogDirs has named for replicas that the broker doesn't have yet. The owner of a
     /// partition is unknown before its topic exists, so no shard can keep these.
     wishes: Mutex<SortedMap<(String, i32), usize>>,
+    /// The number of each topic's replicas in each directory. A shard may have only one of them, so no shard can count them.
+    topic_replicas: Mutex<SortedMap<TopicId, Vec<u64>>>,
 }
 
 impl LogDirs {
@@ -157,7 +161,8 @@ impl LogDirs {
             usable_bytes: AtomicI64::new(-1),
             shares: (0..shards).map(|_| DirShare::default()).collect(),
         };
-        Arc::new(LogDirs { dirs: paths.iter().map(dir).collect(), absence, wishes: Mutex::default() })
+        let (wishes, topic_replicas) = Default::default();
+        Arc::new(LogDirs { dirs: paths.iter().map(dir).collect(), absence, wishes, topic_replicas })
     }
 
     #[must_use]
@@ -205,6 +210,24 @@ impl LogDirs {
         known
             .min_by_key(|&(total, free)| i128::from(free) * 1_000_000 / i128::from(total))
             .unwrap_or((-1, -1))
+    }
+
+    /// The number of shards that have a replica to move.
+    #[must_use]
+    pub fn moving_shards(&self) -> u64 {
+        let is_moving = |shard: &usize| self.dirs.iter().any(|dir| dir.shares[*shard].moves.get() > 0);
+        (0..self.dirs[0].shares.len()).filter(is_moving).count() as u64
+    }
+
+    /// Lets `change` read and change the number of a topic's replicas in each directory. Other shards wait meanwhile, so
+    /// that shards which place a new topic at the same time see each other's choices.
+    pub fn with_topic_replicas(&self, topic: TopicId, change: impl FnOnce(&mut [u64])) {
+        let mut topics = self.topic_replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = topics.remove(&topic).unwrap_or_else(|| vec![0; self.dirs.len()]);
+        change(&mut counts);
+        if counts.iter().any(|count| *count > 0) {
+            topics.insert(topic, counts);
+        }
     }
 
     pub fn add_wish(&self, topic: &str, partition: i32, dir: usize) {

@@ -1,6 +1,6 @@
 //! Which directory has which of a shard's logs.
 
-use ringlog_base::{PartitionIndex, PartitionMap, ShardId, SortedMap, SortedSet, TopicId, TopicPartition};
+use ringlog_base::{PartitionMap, ShardId, SortedMap, SortedSet, TopicPartition};
 use ringlog_log::dirs::{Candidate, Leftover, choose_dir};
 use ringlog_metrics::dirs::{DirState, LogDirs};
 use std::cell::RefCell;
@@ -27,6 +27,10 @@ impl Homes {
     }
 
     pub(super) fn set(&self, key: TopicPartition, home: Option<usize>) {
+        self.dirs.with_topic_replicas(key.topic, |of_topic| self.set_and_count(key, home, of_topic));
+    }
+
+    fn set_and_count(&self, key: TopicPartition, home: Option<usize>, of_topic: &mut [u64]) {
         let mut homes = self.homes.borrow_mut();
         let before = match home {
             Some(dir) => homes.insert(key, dir),
@@ -35,6 +39,7 @@ impl Homes {
         for (dir, change) in before.map(|dir| (dir, -1)).into_iter().chain(home.map(|dir| (dir, 1))) {
             let count = &self.dirs.all()[dir].share(self.shard).replicas;
             count.set_signed(count.get().cast_signed() + change);
+            of_topic[dir] = of_topic[dir].saturating_add_signed(change);
         }
     }
 
@@ -65,37 +70,24 @@ impl Homes {
         usable: &[usize],
         is_cordoned: &dyn Fn(&str) -> bool,
     ) {
-        let mut of_topic: Option<(TopicId, Vec<u64>)> = None;
+        let candidate = |index: usize, topic_replicas: u64| {
+            let dir = &self.dirs.all()[index];
+            let (total, free) = dir.space();
+            Candidate {
+                total_bytes: total.max(0).unsigned_abs(),
+                free_bytes: free.max(0).unsigned_abs(),
+                busy_percent: dir.max(|it| it.busy_percent.get()),
+                replicas: dir.sum(|it| it.replicas.get()),
+                topic_replicas,
+                is_hung: dir.state() != DirState::Online,
+                is_cordoned: is_cordoned(dir.path()),
+            }
+        };
         for &key in keys.iter().filter(|key| self.get(**key).is_none()) {
-            of_topic.take_if(|(topic, _)| *topic != key.topic);
-            let (_, counts) = of_topic.get_or_insert_with(|| (key.topic, self.count_topic(key.topic)));
-            let candidate = |&index: &usize| {
-                let dir = &self.dirs.all()[index];
-                let (total, free) = dir.space();
-                Candidate {
-                    total_bytes: total.max(0).unsigned_abs(),
-                    free_bytes: free.max(0).unsigned_abs(),
-                    busy_percent: dir.max(|it| it.busy_percent.get()),
-                    replicas: dir.sum(|it| it.replicas.get()),
-                    topic_replicas: counts[index],
-                    is_hung: dir.state() != DirState::Online,
-                    is_cordoned: is_cordoned(dir.path()),
-                }
-            };
-            let Some(nth) = choose_dir(&usable.iter().map(candidate).collect::<Vec<_>>()) else { return };
-            counts[usable[nth]] += 1;
-            self.set(key, Some(usable[nth]));
+            self.dirs.with_topic_replicas(key.topic, |of_topic| {
+                let candidates: Vec<_> = usable.iter().map(|&dir| candidate(dir, of_topic[dir])).collect();
+                self.set_and_count(key, choose_dir(&candidates).map(|nth| usable[nth]), of_topic);
+            });
         }
-    }
-
-    /// The number of a topic's logs in each directory.
-    fn count_topic(&self, topic: TopicId) -> Vec<u64> {
-        let mut counts = vec![0; self.dirs.all().len()];
-        if self.dirs.are_several() {
-            let [first, last] =
-                [0, i32::MAX].map(|index| TopicPartition { topic, partition: PartitionIndex(index) });
-            self.homes.borrow().range(first..=last).for_each(|(_, dir)| counts[*dir] += 1);
-        }
-        counts
     }
 }

@@ -171,7 +171,7 @@ impl ShardStorage {
 
     /// Limits the moves of all shards together.
     pub fn set_move_rate(&self, bytes_per_second: Option<u64>) {
-        self.0.moves.set_rate(bytes_per_second.map(|rate| rate / u64::from(self.0.shards)));
+        self.0.moves.set_rate(bytes_per_second);
     }
 
     /// Waits until a log isn't in the last step of a move, in which its files must not change.

@@ -38,7 +38,7 @@ pub(super) struct Moves {
     moves: RefCell<SortedMap<TopicPartition, Move>>,
     changed: Notify,
     copies: Rc<Semaphore>,
-    /// This shard's limit, and the time until which earlier steps have used it up.
+    /// The broker's limit, and the time until which earlier steps have used up this shard's part of it.
     bytes_per_second: Cell<Option<u64>>,
     paid_until: Cell<Duration>,
     is_stopping: Cell<bool>,
@@ -153,10 +153,11 @@ impl Moves {
         }
     }
 
-    /// Counts copied bytes against the limit.
+    /// Counts copied bytes against the limit. Only the shards with moves divide it, so that a single move gets all of it.
     pub(super) fn charge(&self, bytes: usize, now: Duration) {
         if let Some(rate) = self.bytes_per_second.get() {
-            let time = Duration::from_micros(bytes as u64 * 1_000_000 / rate.max(1));
+            let own_rate = rate / self.dirs.moving_shards().max(1);
+            let time = Duration::from_micros(bytes as u64 * 1_000_000 / own_rate.max(1));
             self.paid_until.update(|until| until.max(now) + time);
         }
     }

@@ -9,7 +9,7 @@ use ringlog_base::{Offset, TopicId, TopicPartition};
 use ringlog_log::retention::RetentionCandidate;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::BatchMeta;
-use std::cell::{Cell, Ref, RefMut};
+use std::cell::{Ref, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -140,19 +140,6 @@ pub struct StorageMemory {
     pub compaction_bytes: usize,
 }
 
-/// What the tasks tell about their use of memory.
-#[derive(Default)]
-pub(super) struct TaskMemory {
-    is_compacting: Cell<bool>,
-}
-
-impl TaskMemory {
-    pub(super) fn set_compacting(&self, is_compacting: bool) {
-        let was_compacting = self.is_compacting.replace(is_compacting);
-        assert_ne!(was_compacting, is_compacting, "a shard has the memory for one compaction at a time");
-    }
-}
-
 /// Back-pressure: appends should wait while too many appended bytes aren't written yet, while checkpoints lag far
 /// behind, or while a nearly full disk is being freed. Clones share the same state.
 #[derive(Clone)]
@@ -204,7 +191,7 @@ impl LogStorage {
         StorageMemory {
             cache_bytes: engine.journal.cache.memory_bytes() + engine.logs.index_bytes(),
             append_bytes: engine.journal.unwritten.bytes(),
-            compaction_bytes: if self.tasks.is_compacting.get() { map_bytes } else { 0 },
+            compaction_bytes: if engine.share().compactions.get() > 0 { map_bytes } else { 0 },
         }
     }
 

@@ -4,7 +4,6 @@
 //! segments, in small steps. A run may end early, because of a crash or because the partition is deleted. That does no
 //! harm: the segments that were replaced are valid, and the next run starts again at the same dirty point.
 
-use super::TaskMemory;
 use super::owner::StorageEvent;
 use super::shared::Engine;
 use crate::StorageError;
@@ -56,8 +55,6 @@ struct CompactionRun {
     plan: CompactionPlan,
     policy: CompactionPolicy,
     digest: DigestKey,
-    /// The bytes that this shard's compaction may read and write in a second.
-    bytes_per_second: u64,
     /// The throttling delay that has accumulated and wasn't slept yet.
     pause: Duration,
     /// When the current step began.
@@ -69,7 +66,6 @@ struct CompactionRun {
 /// Chooses the logs to compact.
 pub(super) struct Compactor {
     pub(super) engine: Rc<Engine>,
-    pub(super) tasks: Rc<TaskMemory>,
 }
 
 impl Compactor {
@@ -132,22 +128,20 @@ impl Compactor {
     /// Compacts a log. Returns false if the run ended early.
     async fn compact_log(&self, key: TopicPartition, plan: CompactionPlan, policy: CompactionPolicy) -> bool {
         let begun = self.engine.world.mono();
-        let shards = u64::from(self.engine.conf.shards);
         let mut run = CompactionRun {
             engine: self.engine.clone(),
             key,
             plan,
             policy,
             digest: DigestKey::new([self.engine.world.random(), self.engine.world.random()]),
-            bytes_per_second: (self.engine.conf.cleaner_bytes_per_second / shards).max(1),
             pause: Duration::ZERO,
             step_began: begun,
             memory: WorkMemory::new(&self.engine.conf.work_memory),
         };
-        self.tasks.set_compacting(true);
+        self.engine.share().compactions.set(1);
         let outcome = run.compact().await;
         run.memory.release();
-        self.tasks.set_compacting(false);
+        self.engine.share().compactions.set(0);
         let took = self.engine.world.mono().saturating_sub(begun);
         match outcome {
             Ok(()) => {
@@ -424,7 +418,10 @@ impl CompactionRun {
         let world = self.engine.world.clone();
         self.engine.metrics.count_compaction_bytes(read, written);
         let bytes = (read + written) as u64;
-        let at_rate = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
+        // Only the shards that are compacting divide the rate. A fixed part would let one busy log grow without a bound.
+        let shards = self.engine.log_dir().sum(|it| it.compactions.get());
+        let own_rate = self.engine.conf.cleaner_bytes_per_second / shards.max(1);
+        let at_rate = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / own_rate.max(1));
         self.pause += at_rate.max(self.engine.pause_after(
             Background::Compaction,
             0,

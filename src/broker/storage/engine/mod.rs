@@ -57,7 +57,6 @@ pub use owner::{
 pub use repair::DamagedLog;
 
 use crate::Reserve;
-use access::TaskMemory;
 pub use hang::HANG_TIME;
 pub(crate) use moves::Arrival;
 use ringlog_base::ShardId;
@@ -142,7 +141,6 @@ pub struct StorageSetup {
 /// `end_recovery`, any other operations, `begin_stop` and `close`.
 pub struct LogStorage {
     engine: Rc<Engine>,
-    tasks: Rc<TaskMemory>,
 }
 
 impl LogStorage {
@@ -155,6 +153,6 @@ impl LogStorage {
     }
 
     pub(crate) fn at(site: Site, setup: StorageSetup) -> Self {
-        LogStorage { engine: Rc::new(Engine::new(site, setup)), tasks: Rc::default() }
+        LogStorage { engine: Rc::new(Engine::new(site, setup)) }
     }
 }
