@@ -37,7 +37,9 @@ pub const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 pub const LARGE_RING_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 /// File descriptors that a shard uses itself, not counting connections and files.
-const DESCRIPTORS_PER_SHARD: u64 = 16;
+const DESCRIPTORS_PER_SHARD: u64 = 12;
+/// Each shard has a journal in each log directory.
+const DESCRIPTORS_PER_JOURNAL: u64 = 4;
 
 /// The initial size of the file descriptor table. Each entry takes 8 bytes of kernel memory.
 const DESCRIPTOR_TABLE_LENGTH: u64 = 65_536;
@@ -154,7 +156,8 @@ pub(super) struct PreparedConf {
 
 /// Checks all requirements that can be checked before a shard runs. Raises soft limits to their hard limits.
 pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
-    let (limit, needed) = (raise_limit(libc::RLIMIT_NOFILE), descriptors_needed(conf.shards));
+    let (limit, needed) =
+        (raise_limit(libc::RLIMIT_NOFILE), descriptors_needed(conf.shards, 1 + conf.more_dirs.len()));
     if limit < needed {
         return Err(StartError::Descriptors { limit, needed });
     }
@@ -230,10 +233,10 @@ pub(super) fn processors_to_pin(shards: u16, processors: Vec<usize>) -> Vec<usiz
     if usize::from(shards) < processors.len() { Vec::new() } else { processors }
 }
 
-/// The number of file descriptors that shards need, without connections and files.
+/// The number of file descriptors that shards need with this many log directories, without connections and partitions.
 #[must_use]
-pub fn descriptors_needed(shards: u16) -> u64 {
-    u64::from(shards) * DESCRIPTORS_PER_SHARD + 64
+pub fn descriptors_needed(shards: u16, dirs: usize) -> u64 {
+    u64::from(shards) * (DESCRIPTORS_PER_SHARD + DESCRIPTORS_PER_JOURNAL * dirs as u64) + 64
 }
 
 /// The number of file descriptors that this process may have.

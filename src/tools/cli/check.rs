@@ -27,6 +27,7 @@ fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     features::check(&conf)?;
     Ok(BrokerNeeds {
         shards: shard_count(&conf),
+        log_dirs: conf.log_dirs.len(),
         memory_bytes: conf.memory.sum_of_limits() as u64,
         memory_limit_bytes: memory::ram_bytes(),
         backend: conf.io_backend,
