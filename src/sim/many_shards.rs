@@ -3,17 +3,20 @@
 use super::admin::create_with;
 use super::broker::ProcessEnd;
 use super::client::PRODUCE;
+use super::disk::DiskFault;
 use super::exec::Exec;
 use super::mounts::mount_point;
 use super::moves::{begin_move, wait_for_moves};
 use super::producer::request;
 use super::workload::{SimRun, topic_name};
 use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
+use ringlog_base::{ShardId, join_all};
 use ringlog_cluster::{Command, ConfigEdit, ConfigTarget};
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::ProduceResponse;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -37,19 +40,48 @@ fn server(seed: u64) -> Rc<SimRun> {
     run
 }
 
-/// Creates a topic, and divides the records among its partitions. Each record has a key of its own.
-async fn fill(run: &SimRun, partitions: i32) {
+/// Creates a topic with small segments.
+async fn create(run: &SimRun, partitions: i32) {
     let settings = [("segment.ms", "1".to_owned()), ("retention.ms", "-1".to_owned())];
     create_with(run, &topic_name(0), partitions, &settings).await;
-    let client = run.client().await;
+}
+
+/// Creates a topic, and divides the records among its partitions. Each record has a key of its own.
+async fn fill(run: &SimRun, partitions: i32) {
+    create(run, partitions).await;
     for (key, partition) in (0..RECORDS).zip((0..partitions).cycle()) {
-        let batch = BatchBuilder::new(Codec::None, 1)
-            .record(1, Some(&key.to_be_bytes()), Some(&[0; RECORD_BYTES]))
-            .build();
-        let response: ProduceResponse =
-            client.call(PRODUCE, &request((0, partition), &batch, -1)).await.expect("a response");
-        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        assert_eq!(append(run, partition, key..key + 1, RECORD_BYTES).await, 0);
     }
+}
+
+/// Appends a batch with a record for each key, and returns the error code.
+async fn append(run: &SimRun, partition: i32, keys: Range<u64>, value_bytes: usize) -> i16 {
+    let mut batch = BatchBuilder::new(Codec::None, 1);
+    for key in keys {
+        batch = batch.record(1, Some(&key.to_be_bytes()), Some(&vec![0; value_bytes]));
+    }
+    let request = request((0, partition), &batch.build(), -1);
+    let response: ProduceResponse = run.client().await.call(PRODUCE, &request).await.expect("a response");
+    response.responses[0].partition_responses[0].error_code
+}
+
+/// The partitions on the first disk.
+async fn on_first_disk(run: &SimRun) -> Vec<i32> {
+    let logs = wait_for_moves(&run.exec, &run.node).await;
+    logs.iter().filter(|it| it.dir == mount_point(0)).map(|it| it.place.1).collect()
+}
+
+async fn wait_for_compactions(run: &SimRun, count: u64) {
+    let until = run.exec.now() + Duration::from_secs(120);
+    while run.node.total(|it| it.compactions_total.get()) < count {
+        assert!(run.exec.now() < until, "compaction doesn't end");
+        run.exec.sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn enable_compaction(run: &SimRun) {
+    let topic = run.node.logs().first().expect("the topic has logs").topic;
+    set(run, ConfigTarget::Topic(topic), ("cleanup.policy", "compact")).await;
 }
 
 async fn set(run: &SimRun, target: ConfigTarget, (key, value): (&str, &str)) {
@@ -103,19 +135,109 @@ fn compaction_uses_the_limit_of_the_disk_however_many_shards_compact() {
         run.run_to_end(async {
             run.node.start().await;
             fill(&run, partitions).await;
-            let topic = run.node.logs().first().expect("the topic has logs").topic;
-            set(&run, ConfigTarget::Topic(topic), ("cleanup.policy", "compact")).await;
-            let bytes = || {
-                run.node.total(|it| {
-                    it.compaction_read_bytes_total.get() + it.compaction_written_bytes_total.get()
-                })
-            };
+            enable_compaction(&run).await;
             let began = run.exec.now();
-            while run.node.total(|it| it.compactions_total.get()) < partitions.unsigned_abs().into() {
-                assert!(run.exec.now() < began + Duration::from_secs(120), "compaction doesn't end");
-                run.exec.sleep(Duration::from_millis(100)).await;
+            wait_for_compactions(&run, partitions.unsigned_abs().into()).await;
+            let bytes = run
+                .node
+                .total(|it| it.compaction_read_bytes_total.get() + it.compaction_written_bytes_total.get());
+            assert_near_rate(bytes, run.exec.now() - began);
+        });
+    });
+}
+
+#[test]
+fn one_compaction_run_gets_more_memory_for_keys_than_a_sixteenth() {
+    const KEYS: u64 = 10_000;
+    Seeds::new(1, 4).run(|seed| {
+        let run = server(seed);
+        run.run_to_end(async {
+            run.node.start().await;
+            create(&run, 1).await;
+            for first in (0..KEYS).step_by(1000) {
+                assert_eq!(append(&run, 0, first..first + 1000, 1).await, 0);
+                run.exec.sleep(Duration::from_millis(5)).await;
             }
-            assert_near_rate(bytes(), run.exec.now() - began);
+            enable_compaction(&run).await;
+            wait_for_compactions(&run, 1).await;
+            run.exec.sleep(Duration::from_secs(30)).await;
+            assert_eq!(run.node.total(|it| it.compactions_total.get()), 1);
+        });
+    });
+}
+
+#[test]
+fn a_disk_has_two_moves_at_a_time() {
+    Seeds::new(1, 8).run(|seed| {
+        let run = server(seed);
+        run.node.add_disks(2);
+        run.run_to_end(async {
+            run.node.start().await;
+            fill(&run, SHARDS.into()).await;
+            set(&run, ConfigTarget::Brokers, (DIR_MOVE_RATE_KEY, &RATE.to_string())).await;
+            for (nth, partition) in on_first_disk(&run).await.into_iter().enumerate() {
+                let (place, target) = ((topic_name(0), partition), mount_point(1 + nth % 2));
+                assert_eq!(begin_move(&run.exec, &run.node, &place, &target).await, Some(0));
+            }
+            run.exec.sleep(Duration::from_millis(700)).await;
+            let dirs = run.node.log_dirs();
+            let has_copied =
+                |shard: &u16| dirs.all().iter().any(|dir| dir.share(ShardId(*shard)).moved_bytes.get() > 0);
+            assert_eq!((0..SHARDS).filter(has_copied).count(), 2);
+            assert!(on_first_disk(&run).await.is_empty());
+        });
+    });
+}
+
+#[test]
+fn a_hang_that_one_shard_has_found_holds_for_all() {
+    Seeds::new(1, 8).run(|seed| {
+        let run = server(seed);
+        run.node.add_disks(1);
+        run.run_to_end(async {
+            run.node.start().await;
+            fill(&run, SHARDS.into()).await;
+            let partitions = on_first_disk(&run).await;
+            run.exec.sleep(Duration::from_secs(5)).await;
+            run.node.disk().inject_fault(0, DiskFault::Stalls);
+            assert_ne!(append(&run, partitions[0], 0..1, 1).await, 0);
+            run.exec.sleep(Duration::from_millis(1500)).await;
+            let began = run.exec.now();
+            for &partition in &partitions {
+                assert_ne!(append(&run, partition, 0..1, 1).await, 0);
+            }
+            assert!(run.exec.now() - began < Duration::from_millis(100), "each producer has waited again");
+            run.node.disk().clear_fault();
+            run.exec.sleep(Duration::from_secs(5)).await;
+            for &partition in &partitions {
+                assert_eq!(append(&run, partition, 0..1, 1).await, 0);
+            }
+        });
+    });
+}
+
+#[test]
+fn a_slow_disk_that_ends_the_commits_of_other_shards_does_not_hang() {
+    Seeds::new(1, 8).run(|seed| {
+        let run = server(seed);
+        run.node.add_disks(1);
+        run.run_to_end(async {
+            run.node.start().await;
+            create_with(&run, &topic_name(0), SHARDS.into(), &[]).await;
+            for partition in 0..SHARDS.into() {
+                assert_eq!(append(&run, partition, 0..1, 1).await, 0);
+            }
+            let produce = async |(nth, partition): (u32, i32)| {
+                run.exec.sleep(nth * Duration::from_millis(300)).await;
+                for _ in 0..3 {
+                    assert_eq!(append(&run, partition, 0..1, 1).await, 0);
+                    // The first commits are quicker, because no other commit ends before them.
+                    run.node.disk().slow_down_flushes(Duration::from_secs(3));
+                }
+            };
+            let partitions = on_first_disk(&run).await;
+            run.node.disk().slow_down_flushes(Duration::from_secs(2));
+            join_all((0..).zip(partitions).map(produce)).await;
         });
     });
 }

@@ -22,6 +22,7 @@ mod log;
 mod reserve;
 mod source;
 mod status;
+mod turns;
 
 pub use dirs::{DataDir, EveryDir, FoundLogs, FutureLog, GRACE, HANG_TIME, ShardStorage};
 pub use engine::{

@@ -13,7 +13,7 @@ use super::families::{
 use super::table::Decimal;
 use super::text::MetricsText;
 use ringlog_base::{ShardId, SortedMap, TopicId};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 /// At most this many directories are remembered for replicas that the broker doesn't have yet.
@@ -149,6 +149,8 @@ pub struct LogDirs {
     wishes: Mutex<SortedMap<(String, i32), usize>>,
     /// The number of each topic's replicas in each directory. A shard may have only one of them, so no shard can count them.
     topic_replicas: Mutex<SortedMap<TopicId, Vec<u64>>>,
+    /// The time until which the moves of all shards have used up the operator's limit, in µs of the monotonic clock.
+    pub moves_paid_until: AtomicU64,
 }
 
 impl LogDirs {
@@ -161,8 +163,14 @@ impl LogDirs {
             usable_bytes: AtomicI64::new(-1),
             shares: (0..shards).map(|_| DirShare::default()).collect(),
         };
-        let (wishes, topic_replicas) = Default::default();
-        Arc::new(LogDirs { dirs: paths.iter().map(dir).collect(), absence, wishes, topic_replicas })
+        let (wishes, topic_replicas, moves_paid_until) = Default::default();
+        Arc::new(LogDirs {
+            dirs: paths.iter().map(dir).collect(),
+            absence,
+            wishes,
+            topic_replicas,
+            moves_paid_until,
+        })
     }
 
     #[must_use]
@@ -210,13 +218,6 @@ impl LogDirs {
         known
             .min_by_key(|&(total, free)| i128::from(free) * 1_000_000 / i128::from(total))
             .unwrap_or((-1, -1))
-    }
-
-    /// The number of shards that have a replica to move.
-    #[must_use]
-    pub fn moving_shards(&self) -> u64 {
-        let is_moving = |shard: &usize| self.dirs.iter().any(|dir| dir.shares[*shard].moves.get() > 0);
-        (0..self.dirs[0].shares.len()).filter(is_moving).count() as u64
     }
 
     /// Lets `change` read and change the number of a topic's replicas in each directory. Other shards wait meanwhile, so

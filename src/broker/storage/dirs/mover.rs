@@ -6,9 +6,10 @@
 use super::{HANG_TIME, Shared};
 use crate::engine::Arrival;
 use crate::log::{CopyError, LogCopy};
+use crate::turns::Turn;
 use crate::{LogStorage, StorageError};
 use futures_lite::future::or;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, Permit, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::dirs::{MoveEntry, MoveStage};
 use std::cell::Cell;
@@ -35,6 +36,7 @@ pub(super) async fn move_task(shared: Rc<Shared>, key: TopicPartition) {
         let mover = Mover {
             shared: &shared,
             key,
+            from,
             to,
             source: &shared.engines[from],
             target: &shared.engines[to],
@@ -67,6 +69,7 @@ enum End {
 struct Mover<'a> {
     shared: &'a Shared,
     key: TopicPartition,
+    from: usize,
     to: usize,
     source: &'a LogStorage,
     target: &'a LogStorage,
@@ -140,11 +143,19 @@ impl Mover<'_> {
         loop {
             // A truncation on a full disk may need the space that other moves free, so the turn comes after it.
             self.unless_cancelled(self.source.wait_for_truncation(self.key)).await?;
-            let _turn = self.unless_cancelled(self.shared.moves.turn()).await?;
+            let _turn = self.unless_cancelled(self.turn()).await?;
             if let Some(end) = self.complete(&mut copy).await? {
                 return Ok(end);
             }
         }
+    }
+
+    /// Waits for a turn on the shard, and on both disks. All moves take the disks in the same order, which rules out a deadlock.
+    async fn turn(&self) -> (Permit, [Turn; 2]) {
+        let on_shard = self.shared.moves.turn().await;
+        let [first, second] =
+            if self.from < self.to { [self.source, self.target] } else { [self.target, self.source] };
+        (on_shard, [first.turn_to_copy().await, second.turn_to_copy().await])
     }
 
     async fn unless_cancelled<T>(&self, event: impl Future<Output = T>) -> Result<T, End> {

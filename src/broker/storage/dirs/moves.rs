@@ -8,6 +8,7 @@ use ringlog_metrics::dirs::LogDirs;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A shard copies this many logs at a time. One may wait for its last step, or for a disk.
@@ -38,17 +39,16 @@ pub(super) struct Moves {
     moves: RefCell<SortedMap<TopicPartition, Move>>,
     changed: Notify,
     copies: Rc<Semaphore>,
-    /// The broker's limit, and the time until which earlier steps have used up this shard's part of it.
+    /// The limit for all shards together.
     bytes_per_second: Cell<Option<u64>>,
-    paid_until: Cell<Duration>,
     is_stopping: Cell<bool>,
 }
 
 impl Moves {
     pub(super) fn new(dirs: Arc<LogDirs>, shard: ShardId) -> Self {
-        let (moves, changed, bytes_per_second, paid_until, is_stopping) = Default::default();
+        let (moves, changed, bytes_per_second, is_stopping) = Default::default();
         let copies = Rc::new(Semaphore::new(COPIES_MAX));
-        Moves { dirs, shard, moves, changed, copies, bytes_per_second, paid_until, is_stopping }
+        Moves { dirs, shard, moves, changed, copies, bytes_per_second, is_stopping }
     }
 
     /// Sets or cancels the target of a log. Returns whether the log needs a task now.
@@ -148,23 +148,23 @@ impl Moves {
 
     pub(super) fn set_rate(&self, bytes_per_second: Option<u64>) {
         if self.bytes_per_second.replace(bytes_per_second) != bytes_per_second {
-            self.paid_until.take();
+            self.dirs.moves_paid_until.store(0, Ordering::Relaxed);
             self.changed.notify();
         }
     }
 
-    /// Counts copied bytes against the limit. Only the shards with moves divide it, so that a single move gets all of it.
+    /// Counts copied bytes against the limit.
     pub(super) fn charge(&self, bytes: usize, now: Duration) {
         if let Some(rate) = self.bytes_per_second.get() {
-            let own_rate = rate / self.dirs.moving_shards().max(1);
-            let time = Duration::from_micros(bytes as u64 * 1_000_000 / own_rate.max(1));
-            self.paid_until.update(|until| until.max(now) + time);
+            let paid_until = &self.dirs.moves_paid_until;
+            paid_until.fetch_max(u64::try_from(now.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+            paid_until.fetch_add(bytes as u64 * 1_000_000 / rate.max(1), Ordering::Relaxed);
         }
     }
 
     /// The time from which the limit allows more bytes.
     pub(super) fn paid_until(&self) -> Duration {
-        self.paid_until.get()
+        Duration::from_micros(self.dirs.moves_paid_until.load(Ordering::Relaxed))
     }
 
     pub(super) fn begin_stop(&self) {

@@ -186,8 +186,7 @@ impl LogStorage {
 
     #[must_use]
     pub fn memory_use(&self) -> StorageMemory {
-        let (engine, conf) = (&self.engine, &self.engine.conf);
-        let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
+        let (engine, map_bytes) = (&self.engine, self.engine.conf.run_map_bytes());
         StorageMemory {
             cache_bytes: engine.journal.cache.memory_bytes() + engine.logs.index_bytes(),
             append_bytes: engine.journal.unwritten.bytes(),

@@ -9,6 +9,7 @@ use super::shared::Engine;
 use crate::StorageError;
 use crate::log::{CompactedSegment, CompactionReader, CompactionSource, CompactionWriter, remove_unfinished};
 use crate::status::{LogState, Work};
+use crate::turns::Turn;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::digest::DigestKey;
@@ -63,6 +64,8 @@ struct CompactionRun {
     memory: WorkMemory,
 }
 
+type DueLog = (TopicPartition, CompactionPlan, CompactionPolicy);
+
 /// Chooses the logs to compact.
 pub(super) struct Compactor {
     pub(super) engine: Rc<Engine>,
@@ -74,7 +77,7 @@ impl Compactor {
         let pause = self.engine.conf.cleaner_backoff;
         loop {
             or(self.engine.world.sleep(pause), self.engine.signals.compaction_due.notified()).await;
-            while let Some((key, plan, policy)) = self.dirtiest() {
+            while let Some((_turn, (key, plan, policy))) = self.next_run().await {
                 let _claim = self.engine.logs.with(key, |log| log.status().claim(Work::Compaction));
                 if !self.compact_log(key, plan, policy).await {
                     break;
@@ -83,8 +86,19 @@ impl Compactor {
         }
     }
 
+    /// Waits for a turn if a log is due. The shards take turns on a disk, so that each run has enough memory for its keys.
+    async fn next_run(&self) -> Option<(Turn, DueLog)> {
+        let due = self.dirtiest()?;
+        let turn = self.engine.disk.shared.compactions.join();
+        if turn.has_come() {
+            return Some((turn, due));
+        }
+        turn.wait(&self.engine.world).await;
+        Some((turn, self.dirtiest()?))
+    }
+
     /// Among the logs that are due for compaction, the log with the largest dirty share.
-    fn dirtiest(&self) -> Option<(TopicPartition, CompactionPlan, CompactionPolicy)> {
+    fn dirtiest(&self) -> Option<DueLog> {
         let now_ms = self.engine.world.wall_ms();
         let due = self.engine.logs.quiet().due(Queue::Compaction, now_ms);
         due.into_iter().for_each(|key| self.engine.logs.wake(key));
@@ -183,7 +197,10 @@ impl CompactionRun {
             return Err(CompactionError::Stopped);
         }
         let now_ms = self.engine.world.wall_ms();
-        let upto = self.plan.upto;
+        // If the map is full, the segments after its end would only be copied.
+        let mut ends = sources.iter().map(|source| source.next);
+        let upto =
+            ends.find(|next| *next >= offset_map.end).map_or(self.plan.upto, |it| it.min(self.plan.upto));
         let mut filter =
             BatchFilter::new(offset_map, upto, last_batches, now_ms, self.policy.delete_retention_ms);
         let below: Vec<&CompactionSource> = sources.iter().filter(|source| source.next <= upto).collect();
@@ -227,9 +244,8 @@ impl CompactionRun {
 
     /// The first phase: finds the last offset of each key in the dirty part.
     async fn build_offset_map(&mut self, sources: &[CompactionSource]) -> Result<OffsetMap, CompactionError> {
-        let bytes = self.engine.conf.cleaner_map_bytes / usize::from(self.engine.conf.shards);
         let CompactionPlan { from, upto, .. } = self.plan;
-        let mut builder = OffsetMapBuilder::new(from, upto, bytes);
+        let mut builder = OffsetMapBuilder::new(from, upto, self.engine.conf.run_map_bytes());
         for source in sources.iter().filter(|source| source.next > from) {
             let mut reader = source.read().await?;
             while let Some((meta, batch)) = self.next_batch(&mut reader).await? {

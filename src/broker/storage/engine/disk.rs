@@ -2,7 +2,7 @@
 
 use super::owner::StorageEvent;
 use super::shared::Engine;
-
+use crate::turns::Turns;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler, Traffic};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Time between two checks whether the disk makes progress.
 pub(super) const WATCH_TICK: Duration = Duration::from_millis(250);
+/// A shard may wait this long behind the commits of other shards. A longer wait means that its own write is stuck.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(7500);
 
 /// The state of a shard at the start of the scheduler's window.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,12 +30,18 @@ struct Published([AtomicU64; 8]);
 
 /// What the shards of a broker know about each other's use of their disk. Clones share it.
 #[derive(Clone, Debug)]
-pub struct SharedDisk(Arc<[Published]>);
+pub struct SharedDisk {
+    shards: Arc<[Published]>,
+    pub(crate) compactions: Turns,
+    /// The moves from and to the disk.
+    pub(crate) copies: Turns,
+}
 
 impl SharedDisk {
     #[must_use]
     pub fn new(shards: u16) -> Self {
-        SharedDisk((0..shards).map(|_| Published::default()).collect())
+        let (compactions, copies) = Default::default();
+        SharedDisk { shards: (0..shards).map(|_| Published::default()).collect(), compactions, copies }
     }
 
     fn publish(
@@ -41,7 +49,7 @@ impl SharedDisk {
         shard: u16,
         CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes, spare_bytes, yielded }: CommitTotals,
     ) {
-        for (field, value) in self.0[usize::from(shard)].0.iter().zip([
+        for (field, value) in self.shards[usize::from(shard)].0.iter().zip([
             commits,
             bytes,
             busy_us,
@@ -61,30 +69,23 @@ impl SharedDisk {
                 shard.0.each_ref().map(|field| field.load(Ordering::Relaxed));
             CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes, spare_bytes, yielded }
         };
-        self.0.iter().map(read).collect()
+        self.shards.iter().map(read).collect()
     }
 }
 
 /// What one shard knows about its disk.
 pub(super) struct DiskState {
     scheduler: RefCell<DiskScheduler>,
-    shared: SharedDisk,
+    pub(super) shared: SharedDisk,
     window: Cell<Window>,
     /// Total and usable bytes of the file system; -1 until they are known.
     space: Cell<(i64, i64)>,
-    /// Whether a commit has ended since the last check.
-    has_committed: Cell<bool>,
 }
 
 impl DiskState {
     pub(super) fn new(shared: SharedDisk) -> Self {
-        let (scheduler, window, has_committed) = Default::default();
-        DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), has_committed }
-    }
-
-    /// Whether a commit has ended since the last call.
-    pub(super) fn take_commit(&self) -> bool {
-        self.has_committed.take()
+        let (scheduler, window) = Default::default();
+        DiskState { scheduler, shared, window, space: Cell::new((-1, -1)) }
     }
 
     pub(super) fn total_bytes(&self) -> i64 {
@@ -119,9 +120,33 @@ impl DiskState {
     }
 }
 
+/// Measures for how long records have waited for a disk that ends no commit of any shard. The time is counted in ticks,
+/// because a pause of the process says nothing about the disk.
+#[derive(Default)]
+pub(super) struct DiskSilence {
+    /// For this shard and for all shards: the commits at the last tick, and the time without a commit.
+    commits: [u64; 2],
+    waits: [Duration; 2],
+}
+
+impl DiskSilence {
+    /// Call this after each `WATCH_TICK`, and before the first one with `has_waited` false.
+    pub(super) fn tick(&mut self, engine: &Engine, has_waited: bool) -> Duration {
+        let totals = engine.disk.shared.totals();
+        let commits =
+            [totals[usize::from(engine.conf.shard.0)].commits, totals.iter().map(|it| it.commits).sum()];
+        let before = std::mem::replace(&mut self.commits, commits);
+        self.waits = [0, 1].map(|nth| match has_waited && commits[nth] == before[nth] {
+            true => self.waits[nth] + WATCH_TICK,
+            false => Duration::ZERO,
+        });
+        let [own, all] = self.waits;
+        all.max(own.saturating_sub(QUEUE_TIME_MAX))
+    }
+}
+
 impl Engine {
     pub(super) fn note_commit(&self, bytes: usize, began: Duration, now: Duration) {
-        self.disk.has_committed.set(true);
         self.disk
             .shared
             .publish(self.conf.shard.0, self.disk.scheduler.borrow_mut().note_commit(bytes, began, now));
@@ -188,10 +213,9 @@ impl Engine {
         self.disk.scheduler.borrow_mut().pause_after(work, bytes, operations, began, now)
     }
 
-    /// Reports for how long records have waited without any commit ending, until the shard ends. The time is counted in
-    /// ticks, because a pause of the process says nothing about the disk.
+    /// Reports for how long records have waited without any commit ending, until the shard ends.
     pub(super) async fn watch_disk_task(self: Rc<Self>) {
-        let (mut was_waiting, mut wait) = (false, Duration::ZERO);
+        let (mut was_waiting, mut wait, mut silence) = (false, Duration::ZERO, DiskSilence::default());
         loop {
             if was_waiting || !self.journal.lanes.is_durable() {
                 self.world.sleep(WATCH_TICK).await;
@@ -199,10 +223,9 @@ impl Engine {
                 self.signals.commit_due.until(|| !self.journal.lanes.is_durable()).await;
             }
             let is_waiting = !self.journal.lanes.is_durable() && !self.journal.unwritten.is_stuck();
-            let has_committed = self.disk.take_commit();
-            let goes_on = std::mem::replace(&mut was_waiting, is_waiting) && is_waiting && !has_committed;
+            let goes_on = std::mem::replace(&mut was_waiting, is_waiting) && is_waiting;
             let before = wait;
-            wait = if goes_on { wait + WATCH_TICK } else { Duration::ZERO };
+            wait = silence.tick(&self, goes_on);
             if wait != before {
                 self.report(StorageEvent::DiskWaits(wait));
             }

@@ -2,11 +2,12 @@
 //!
 //! Its logs are stalled as on a full disk: they reject appends, and resume when the disk does.
 
-use super::disk::WATCH_TICK;
+use super::disk::{DiskSilence, WATCH_TICK};
 use super::shared::Engine;
 use super::shortage::Hang;
 use futures_lite::future::or;
 use ringlog_log::journal::LANES;
+use ringlog_metrics::dirs::DirState;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,52 +28,50 @@ impl Engine {
         (!self.journal.lanes.is_durable() || self.holds_up()) && self.shortage.journal_error().is_none()
     }
 
-    /// Watches the commits until the directory fails. The time is counted in ticks, because a pause of the process says
-    /// nothing about the disk.
+    /// Whether any shard has found that the disk hangs.
+    fn is_disk_hung(&self) -> bool {
+        self.log_dir().state() == DirState::Hung
+    }
+
+    /// Watches the commits until the directory fails. A shard without a write in progress follows the other shards, or each
+    /// of its producers would have to find the hang anew.
     pub(super) async fn isolate_hang_task(self: Rc<Self>) {
-        let mut wait = Duration::ZERO;
+        let (signals, mut silence) = (&self.signals, DiskSilence::default());
+        let is_due = || self.awaits_disk() || self.is_disk_hung();
         while !self.life.has_failed() {
-            if !self.awaits_disk() {
-                self.set_hang(Hang::None);
-                let signals = &self.signals;
-                or(
-                    signals.commit_due.until(|| self.awaits_disk()),
-                    signals.planned.until(|| self.awaits_disk()),
-                )
-                .await;
-                wait = Duration::ZERO;
-                self.disk.take_commit();
+            if !is_due() && !self.shortage.has_hang() {
+                let written = or(signals.commit_due.until(is_due), signals.planned.until(is_due));
+                or(written, signals.dir_checked.until(is_due)).await;
+                silence.tick(&self, false);
             }
             self.world.sleep(WATCH_TICK).await;
-            wait = if self.disk.take_commit() || !self.awaits_disk() {
-                Duration::ZERO
-            } else {
-                wait + WATCH_TICK
-            };
-            self.set_hang(match wait {
-                _ if wait >= HANG_TIME => Hang::Lasting,
-                _ if wait >= HOLD_UP_TIME && self.holds_up() => Hang::Brief,
-                _ => Hang::None,
-            });
+            if !self.life.has_failed() {
+                self.judge(silence.tick(&self, self.awaits_disk()));
+            }
         }
     }
 
-    fn set_hang(&self, hang: Hang) {
-        if self.life.has_failed() {
-            return;
+    fn judge(&self, silence: Duration) {
+        let (was_hung, dir) = (self.is_disk_hung(), self.log_dir().path());
+        self.share().hangs.set(usize::from(silence >= HANG_TIME));
+        let is_hung = self.is_disk_hung();
+        match (was_hung, is_hung) {
+            (false, true) => tracing::error!(dir, "the disk hangs: other brokers take over its partitions"),
+            (true, false) => tracing::info!(dir, "the disk works again"),
+            _ => {}
         }
-        let (before, dir) = (self.shortage.set_hang(hang), self.log_dir().path());
-        self.share().hangs.set(usize::from(hang == Hang::Lasting));
-        match (before, hang) {
-            (Hang::None, Hang::None) | (Hang::Lasting, Hang::Lasting) => {}
+        let hang = match silence {
+            _ if is_hung => Hang::Lasting,
+            _ if silence >= HOLD_UP_TIME && self.holds_up() => Hang::Brief,
+            _ => Hang::None,
+        };
+        match (self.shortage.set_hang(hang), hang) {
+            (Hang::Lasting, _) | (_, Hang::None) => {}
             (_, Hang::Lasting) => {
-                tracing::error!(dir, "the disk hangs: other brokers take over its partitions");
                 self.journal.unwritten.stall();
                 self.stall_logs(self.logs.keys(), &self.hung());
             }
-            (Hang::Lasting, _) => tracing::info!(dir, "the disk works again"),
             (_, Hang::Brief) => (0..LANES).for_each(|lane| self.stall_appends(lane)),
-            (Hang::Brief, Hang::None) => {}
         }
     }
 

@@ -6,6 +6,7 @@ use super::{LogOpening, LogStorage, OpenError, OpenRequest};
 use crate::files::{remove_dir_if_exists, remove_if_exists};
 use crate::log::{CopyError, LogCopy, Snapshot, create_durable_dir};
 use crate::status::{Claim, LogState, Work};
+use crate::turns::Turn;
 use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
@@ -44,10 +45,11 @@ impl LogStorage {
         self.engine.fail_log_dir(error);
     }
 
-    /// Takes the engine offline if another user of the directory has seen it fail, and publishes its size and load.
+    /// Follows the other users of the directory if they have seen it fail or hang, and publishes its size and load.
     pub(crate) fn tick(&self) {
         let engine = &self.engine;
         engine.log_dir().failure().into_iter().for_each(|why| engine.go_offline(why));
+        engine.signals.dir_checked.notify();
         engine.share().record_bytes.set_signed(engine.logs.bytes().cast_signed());
         engine.publish_load();
     }
@@ -128,6 +130,13 @@ impl LogStorage {
 
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.engine.is_disk_nearly_full()
+    }
+
+    /// Waits until few enough moves use the disk. More would crowd out the producers, and no move would end early.
+    pub(crate) async fn turn_to_copy(&self) -> Turn {
+        let turn = self.engine.disk.shared.copies.join();
+        turn.wait(&self.engine.world).await;
+        turn
     }
 
     /// Gives a complete copy the name of its log.

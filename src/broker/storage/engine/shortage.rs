@@ -69,6 +69,10 @@ impl Shortage {
         }
     }
 
+    pub(super) fn has_hang(&self) -> bool {
+        self.hang.get() != Hang::None
+    }
+
     /// Returns the state before.
     pub(super) fn set_hang(&self, hang: Hang) -> Hang {
         let before = self.hang.replace(hang);
