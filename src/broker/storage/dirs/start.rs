@@ -25,16 +25,11 @@ impl ShardStorage {
     /// See `LogStorage::replay_journals`. Each shard gets a value for each directory, or `None` if the directory has failed.
     ///
     /// # Errors
-    /// No directory can be used, or the process has no file descriptors left.
+    /// No directory can be used.
     pub fn replay_journals(&self) -> LocalBoxFuture<'_, Result<Vec<Vec<Option<Replayed>>>, StorageError>> {
         Box::pin(async move {
             let outcomes = join_all(self.0.engines.iter().map(|engine| engine.replay_journals())).await;
             if let Some(Err(error)) = outcomes.first().filter(|_| outcomes.iter().all(Result::is_err)) {
-                return Err(error.clone());
-            }
-            // A lack of file descriptors says nothing about a disk.
-            let mut errors = outcomes.iter().filter_map(|it| it.as_ref().err());
-            if let Some(error) = errors.find(|it| matches!(it, StorageError::Io(IoError::NoDescriptors(_)))) {
                 return Err(error.clone());
             }
             let mut shards: Vec<Vec<Option<Replayed>>> = (0..self.0.shards).map(|_| Vec::new()).collect();
@@ -56,7 +51,7 @@ impl ShardStorage {
     /// Finds this shard's logs, and finishes or undoes the moves that the last process has left.
     ///
     /// # Errors
-    /// The only directory can't be listed, or the process has no file descriptors left.
+    /// The only directory can't be listed.
     pub fn find_logs(&self) -> LocalBoxFuture<'_, Result<FoundLogs, IoError>> {
         Box::pin(async move {
             let (shared, mut listings) = (&self.0, Vec::new());
@@ -66,7 +61,7 @@ impl ShardStorage {
                 let listing =
                     if engine.has_failed() { Ok(DirListing::default()) } else { engine.listing().await };
                 let mut listing = match listing {
-                    Err(error) if shared.dirs.are_several() && !error.is_shortage() => {
+                    Err(error) if shared.dirs.are_several() => {
                         engine.fail(&error.into());
                         DirListing::default()
                     }
