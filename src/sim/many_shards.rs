@@ -6,7 +6,7 @@ use super::client::PRODUCE;
 use super::disk::DiskFault;
 use super::exec::Exec;
 use super::mounts::mount_point;
-use super::moves::{begin_move, wait_for_moves};
+use super::moves::{begin_move, locate, wait_for_moves};
 use super::producer::request;
 use super::workload::{SimRun, topic_name};
 use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
@@ -185,6 +185,54 @@ fn a_disk_has_two_moves_at_a_time() {
                 |shard: &u16| dirs.all().iter().any(|dir| dir.share(ShardId(*shard)).moved_bytes.get() > 0);
             assert_eq!((0..SHARDS).filter(has_copied).count(), 2);
             assert!(on_first_disk(&run).await.is_empty());
+        });
+    });
+}
+
+#[test]
+fn moves_to_a_hung_disk_do_not_hold_up_the_moves_between_healthy_disks() {
+    Seeds::new(1, 8).run(|seed| {
+        let run = server(seed);
+        run.node.add_disks(2);
+        run.run_to_end(async {
+            run.node.start().await;
+            fill(&run, SHARDS.into()).await;
+            set(&run, ConfigTarget::Brokers, (DIR_MOVE_RATE_KEY, &RATE.to_string())).await;
+            let partitions = on_first_disk(&run).await;
+            for (&partition, dir) in partitions.iter().zip([2, 2, 1]) {
+                let place = (topic_name(0), partition);
+                assert_eq!(begin_move(&run.exec, &run.node, &place, &mount_point(dir)).await, Some(0));
+                run.exec.sleep(Duration::from_millis(50)).await;
+            }
+            run.node.disks()[2].inject_fault(0, DiskFault::Stalls);
+            run.exec.sleep(Duration::from_secs(15)).await;
+            let logs = locate(&run.exec, &run.node).await.expect("the broker serves");
+            assert!(
+                logs.iter()
+                    .any(|it| it.place.1 == partitions[2] && it.dir == mount_point(1) && !it.is_future)
+            );
+        });
+    });
+}
+
+#[test]
+fn a_small_log_is_compacted_while_large_logs_wait_for_each_other() {
+    Seeds::new(1, 4).run(|seed| {
+        let run = server(seed);
+        run.run_to_end(async {
+            run.node.start().await;
+            create(&run, 3).await;
+            for key in 0..2 * RECORDS {
+                assert_eq!(append(&run, (key % 2 == 0).into(), key..key + 1, RECORD_BYTES).await, 0);
+            }
+            enable_compaction(&run).await;
+            for _ in 0..2 {
+                run.exec.sleep(Duration::from_secs(1)).await;
+                assert_eq!(append(&run, 2, 0..1, 1).await, 0);
+            }
+            run.exec.sleep(Duration::from_secs(5)).await;
+            assert_eq!(run.node.total(|it| it.compactions_total.get()), 1);
+            wait_for_compactions(&run, 3).await;
         });
     });
 }

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_types,
-    reason = "only a task that begins, ends or awaits a long job takes the lock"
+    reason = "only background work takes the lock, at most once for each step"
 )]
 
 use ringlog_io::World;
@@ -10,22 +10,22 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// This many tasks work at a time. With two, a large job doesn't hold up all small ones.
-pub(crate) const TURNS: usize = 2;
-
-/// Shards can't wake each other here, so a waiting task sleeps this long for each task that waits before it, and for itself.
+/// Shards can't wake each other here, so a waiting task sleeps this long for each task that has to leave before its turn.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 struct Tickets {
     next: u64,
-    /// In the order of arrival. The first `TURNS` are at work.
-    present: VecDeque<u64>,
+    /// In the order of arrival, each with the time until which it holds up the later ones.
+    present: VecDeque<(u64, Duration)>,
 }
 
-/// A queue of tasks, first come, first served. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Turns(Arc<Mutex<Tickets>>);
+/// A queue of tasks, of which the first few are at work. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Turns {
+    at_work: usize,
+    tickets: Arc<Mutex<Tickets>>,
+}
 
 /// A task's place in the queue, which it keeps while it works.
 pub(crate) struct Turn {
@@ -34,39 +34,49 @@ pub(crate) struct Turn {
 }
 
 impl Turns {
+    pub(crate) fn new(at_work: usize) -> Self {
+        Turns { at_work, tickets: Arc::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Tickets> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn join(&self) -> Turn {
         let mut tickets = self.lock();
         let ticket = tickets.next;
         tickets.next += 1;
-        tickets.present.push_back(ticket);
+        tickets.present.push_back((ticket, Duration::MAX));
         Turn { queue: self.clone(), ticket }
     }
 }
 
 impl Turn {
     /// The number of tasks that have to leave before this task may work.
-    fn distance(&self) -> usize {
-        (self.queue.lock().present.partition_point(|other| *other < self.ticket) + 1).saturating_sub(TURNS)
+    fn distance(&self, now: Duration) -> usize {
+        let is_ahead = |&&(ticket, until): &&(u64, Duration)| ticket < self.ticket && now < until;
+        (self.queue.lock().present.iter().filter(is_ahead).count() + 1).saturating_sub(self.queue.at_work)
     }
 
-    pub(crate) fn has_come(&self) -> bool {
-        self.distance() == 0
+    pub(crate) fn has_come(&self, now: Duration) -> bool {
+        self.distance(now) == 0
     }
 
     pub(crate) async fn wait(&self, world: &World) {
-        while let distance @ 1.. = self.distance() {
+        while let distance @ 1.. = self.distance(world.mono()) {
             world.sleep(POLL_PAUSE * u32::try_from(distance).unwrap_or(1)).await;
         }
+    }
+
+    /// Lets later tasks pass from this time on, unless the call is repeated. A task that is stuck then holds up nobody.
+    pub(crate) fn hold_until(&self, time: Duration) {
+        self.queue.lock().present.iter_mut().filter(|it| it.0 == self.ticket).for_each(|it| it.1 = time);
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.queue.lock().present.retain(|other| *other != self.ticket);
+        self.queue.lock().present.retain(|it| it.0 != self.ticket);
     }
 }
 
@@ -74,14 +84,27 @@ impl Drop for Turn {
 mod tests {
     use super::*;
 
+    fn at(second: u64) -> impl Fn(&Turn) -> bool {
+        move |turn| turn.has_come(Duration::from_secs(second))
+    }
+
     #[test]
     fn turns_come_in_order_and_a_task_that_gives_up_lets_nobody_in() {
-        let queue = Turns::default();
+        let queue = Turns::new(2);
         let [first, second, third, fourth, fifth] = [(); 5].map(|()| queue.join());
         drop(fourth);
-        assert_eq!([&first, &second, &third, &fifth].map(Turn::has_come), [true, true, false, false]);
+        assert_eq!([&first, &second, &third, &fifth].map(at(0)), [true, true, false, false]);
         drop(second);
         let again = queue.join();
-        assert_eq!([&first, &third, &fifth, &again].map(Turn::has_come), [true, true, false, false]);
+        assert_eq!([&first, &third, &fifth, &again].map(at(0)), [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_task_whose_time_is_over_is_passed() {
+        let queue = Turns::new(1);
+        let [stuck, second, third] = [(); 3].map(|()| queue.join());
+        stuck.hold_until(Duration::from_secs(5));
+        assert_eq!([&second, &third].map(at(4)), [false, false]);
+        assert_eq!([&second, &third].map(at(5)), [true, false]);
     }
 }

@@ -12,7 +12,7 @@ use futures_lite::future::or;
 use ringlog_base::{Offset, Permit, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::dirs::{MoveEntry, MoveStage};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,6 +26,8 @@ const SWITCH_PATIENCE: Duration = Duration::from_millis(250);
 /// The pause after a round that had to be given up, or while other work keeps a log from departing.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// Other moves pass a move that has copied nothing for this long. Its log may be damaged, or its other disk may hang.
+const TURN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Moves a log until it is where it should be.
 pub(super) async fn move_task(shared: Rc<Shared>, key: TopicPartition) {
@@ -41,6 +43,7 @@ pub(super) async fn move_task(shared: Rc<Shared>, key: TopicPartition) {
             source: &shared.engines[from],
             target: &shared.engines[to],
             entry,
+            turns: RefCell::default(),
         };
         let (partition, [from, dir]) =
             (shared.name_of(key), [from, to].map(|dir| shared.dirs.all()[dir].path()));
@@ -74,6 +77,8 @@ struct Mover<'a> {
     source: &'a LogStorage,
     target: &'a LogStorage,
     entry: MoveEntry,
+    /// The turns on the disks, while the move copies.
+    turns: RefCell<Vec<Turn>>,
 }
 
 impl Mover<'_> {
@@ -143,19 +148,32 @@ impl Mover<'_> {
         loop {
             // A truncation on a full disk may need the space that other moves free, so the turn comes after it.
             self.unless_cancelled(self.source.wait_for_truncation(self.key)).await?;
-            let _turn = self.unless_cancelled(self.turn()).await?;
-            if let Some(end) = self.complete(&mut copy).await? {
+            let attempt = async {
+                let _on_shard = self.unless_cancelled(self.take_turns()).await?;
+                self.complete(&mut copy).await
+            };
+            let outcome = attempt.await;
+            self.turns.take();
+            if let Some(end) = outcome? {
                 return Ok(end);
             }
         }
     }
 
-    /// Waits for a turn on the shard, and on both disks. All moves take the disks in the same order, which rules out a deadlock.
-    async fn turn(&self) -> (Permit, [Turn; 2]) {
+    /// Waits for a turn on the shard, and on both disks. All moves take the disks in the same order, so no two wait for each other.
+    async fn take_turns(&self) -> Permit {
         let on_shard = self.shared.moves.turn().await;
-        let [first, second] =
-            if self.from < self.to { [self.source, self.target] } else { [self.target, self.source] };
-        (on_shard, [first.turn_to_copy().await, second.turn_to_copy().await])
+        for dir in [self.from.min(self.to), self.from.max(self.to)] {
+            let turn = self.shared.engines[dir].turn_to_copy().await;
+            self.turns.borrow_mut().push(turn);
+            self.renew_turns();
+        }
+        on_shard
+    }
+
+    fn renew_turns(&self) {
+        let until = self.shared.world.mono().max(self.shared.moves.paid_until()) + TURN_PATIENCE;
+        self.turns.borrow().iter().for_each(|turn| turn.hold_until(until));
     }
 
     async fn unless_cancelled<T>(&self, event: impl Future<Output = T>) -> Result<T, End> {
@@ -226,6 +244,9 @@ impl Mover<'_> {
             moves.set_copied(self.key, (moves.copied(self.key).0 + bytes as u64, offset));
             dirs.all()[self.to].share(*shard).moved_bytes.add(bytes as u64);
             moves.charge(bytes, world.mono());
+            if bytes > 0 {
+                self.renew_turns();
+            }
             if is_paced {
                 let pauses = [self.source, self.target].map(|it| it.pause_after_step(bytes, began.get()));
                 self.pause(pauses[0].max(pauses[1])).await;

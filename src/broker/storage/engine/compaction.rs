@@ -32,6 +32,9 @@ use std::time::Duration;
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// How long a run waits for the checkpoint that it needs.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A run is short if the rate allows one reading of its segments in this time, and if they have at most this size.
+const SHORT_RUN_SECONDS: u64 = 8;
+const SHORT_RUN_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a run ended early.
 enum CompactionError {
@@ -68,16 +71,24 @@ type DueLog = (TopicPartition, CompactionPlan, CompactionPolicy);
 
 /// Chooses the logs to compact.
 pub(super) struct Compactor {
-    pub(super) engine: Rc<Engine>,
+    engine: Rc<Engine>,
+    /// The shard's place in the queue for long runs, while one is due.
+    long_turn: Option<Turn>,
 }
 
 impl Compactor {
+    pub(super) fn new(engine: Rc<Engine>) -> Self {
+        Compactor { engine, long_turn: None }
+    }
+
     /// Compacts logs until the shard ends.
-    pub(super) async fn compaction_task(self) {
+    pub(super) async fn compaction_task(mut self) {
         let pause = self.engine.conf.cleaner_backoff;
         loop {
             or(self.engine.world.sleep(pause), self.engine.signals.compaction_due.notified()).await;
             while let Some((_turn, (key, plan, policy))) = self.next_run().await {
+                let is_long = self.is_long(&plan);
+                let _long_turn = self.long_turn.take_if(|_| is_long);
                 let _claim = self.engine.logs.with(key, |log| log.status().claim(Work::Compaction));
                 if !self.compact_log(key, plan, policy).await {
                     break;
@@ -86,24 +97,38 @@ impl Compactor {
         }
     }
 
+    fn is_long(&self, plan: &CompactionPlan) -> bool {
+        let bytes_max = self.engine.conf.cleaner_bytes_per_second.saturating_mul(SHORT_RUN_SECONDS);
+        plan.clean_bytes + plan.dirty_bytes > bytes_max.min(SHORT_RUN_BYTES_MAX)
+    }
+
     /// Waits for a turn if a log is due. The shards take turns on a disk, so that each run has enough memory for its keys.
-    async fn next_run(&self) -> Option<(Turn, DueLog)> {
-        let due = self.dirtiest()?;
+    async fn next_run(&mut self) -> Option<(Turn, DueLog)> {
+        let due = self.choose()?;
         let turn = self.engine.disk.shared.compactions.join();
-        if turn.has_come() {
+        if turn.has_come(self.engine.world.mono()) {
             return Some((turn, due));
         }
         turn.wait(&self.engine.world).await;
-        Some((turn, self.dirtiest()?))
+        Some((turn, self.choose()?))
     }
 
-    /// Among the logs that are due for compaction, the log with the largest dirty share.
-    fn dirtiest(&self) -> Option<DueLog> {
+    /// The dirtiest log that is due and may run. While a long run waits for its turn, the shard goes on with short ones.
+    fn choose(&mut self) -> Option<DueLog> {
+        let [short, long] = self.dirtiest();
+        let join = || self.engine.disk.shared.long_compactions.join();
+        self.long_turn = long.map(|_| self.long_turn.take().unwrap_or_else(join));
+        let long = long.filter(|_| self.long_turn.iter().any(|it| it.has_come(self.engine.world.mono())));
+        long.into_iter().chain(short).max_by_key(|(_, plan, _)| plan.dirty_millionths())
+    }
+
+    /// Among the logs that are due for a short run, and for a long one, the log with the largest dirty share.
+    fn dirtiest(&self) -> [Option<DueLog>; 2] {
         let now_ms = self.engine.world.wall_ms();
         let due = self.engine.logs.quiet().due(Queue::Compaction, now_ms);
         due.into_iter().for_each(|key| self.engine.logs.wake(key));
         let mut most = self.engine.logs.quiet().queue(Queue::Dirty).last().map_or(0, |it| it.0 as u32);
-        let (mut found, uncompactable) = (None, self.engine.logs.uncompactable());
+        let (mut found, uncompactable) = ([None; 2], self.engine.logs.uncompactable());
         self.engine.logs.for_each_active(&mut |key, log| {
             if !log.is_compacted()
                 || log.state() != LogState::Online
@@ -121,12 +146,13 @@ impl Compactor {
             most = most.max(plan.dirty_millionths());
             let dirtier =
                 |(_, other, _): &(_, CompactionPlan, _)| plan.dirty_millionths() > other.dirty_millionths();
-            if plan.is_due(&policy) && found.as_ref().is_none_or(dirtier) {
-                found = Some((key, plan, policy));
+            let best = &mut found[usize::from(self.is_long(&plan))];
+            if plan.is_due(&policy) && best.as_ref().is_none_or(dirtier) {
+                *best = Some((key, plan, policy));
             }
         });
         self.publish(most, uncompactable.len());
-        found.filter(|_| !self.engine.life.is_stopping())
+        if self.engine.life.is_stopping() { [None; 2] } else { found }
     }
 
     fn publish(&self, dirty_millionths: u32, uncompactable: usize) {

@@ -14,6 +14,9 @@ use std::time::Duration;
 pub(super) const WATCH_TICK: Duration = Duration::from_millis(250);
 /// A shard may wait this long behind the commits of other shards. A longer wait means that its own write is stuck.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(7500);
+/// The runs of compaction and the moves that a disk has at a time.
+pub(super) const COMPACTIONS_MAX: usize = 2;
+const COPIES_MAX: usize = 2;
 
 /// The state of a shard at the start of the scheduler's window.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,16 +35,22 @@ struct Published([AtomicU64; 8]);
 #[derive(Clone, Debug)]
 pub struct SharedDisk {
     shards: Arc<[Published]>,
-    pub(crate) compactions: Turns,
+    pub(super) compactions: Turns,
+    /// A long run of compaction needs this turn too, so that short runs always have a turn left.
+    pub(super) long_compactions: Turns,
     /// The moves from and to the disk.
-    pub(crate) copies: Turns,
+    pub(super) copies: Turns,
 }
 
 impl SharedDisk {
     #[must_use]
     pub fn new(shards: u16) -> Self {
-        let (compactions, copies) = Default::default();
-        SharedDisk { shards: (0..shards).map(|_| Published::default()).collect(), compactions, copies }
+        SharedDisk {
+            shards: (0..shards).map(|_| Published::default()).collect(),
+            compactions: Turns::new(COMPACTIONS_MAX),
+            long_compactions: Turns::new(1),
+            copies: Turns::new(COPIES_MAX),
+        }
     }
 
     fn publish(

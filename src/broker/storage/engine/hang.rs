@@ -15,7 +15,7 @@ use std::time::Duration;
 /// same time.
 pub const HANG_TIME: Duration = Duration::from_millis(2500);
 /// While one engine has no room for appends, the shard reads no requests at all. So that may last only this long without a
-/// commit.
+/// commit of any shard (`DiskSilence`).
 const HOLD_UP_TIME: Duration = Duration::from_millis(500);
 
 impl Engine {
@@ -53,7 +53,8 @@ impl Engine {
 
     fn judge(&self, silence: Duration) {
         let (was_hung, dir) = (self.is_disk_hung(), self.log_dir().path());
-        self.share().hangs.set(usize::from(silence >= HANG_TIME));
+        // A backlog without a write in progress concerns only this shard.
+        self.share().hangs.set(usize::from(silence >= HANG_TIME && !self.journal.lanes.is_durable()));
         let is_hung = self.is_disk_hung();
         match (was_hung, is_hung) {
             (false, true) => tracing::error!(dir, "the disk hangs: other brokers take over its partitions"),
@@ -61,7 +62,7 @@ impl Engine {
             _ => {}
         }
         let hang = match silence {
-            _ if is_hung => Hang::Lasting,
+            _ if is_hung || silence >= HANG_TIME => Hang::Lasting,
             _ if silence >= HOLD_UP_TIME && self.holds_up() => Hang::Brief,
             _ => Hang::None,
         };

@@ -105,7 +105,7 @@ pub struct StorageConf {
 impl StorageConf {
     /// The memory for the keys of one compaction run.
     fn run_map_bytes(&self) -> usize {
-        self.cleaner_map_bytes / usize::from(self.shards).min(crate::turns::TURNS)
+        self.cleaner_map_bytes / usize::from(self.shards).min(disk::COMPACTIONS_MAX)
     }
 
     /// Settings for an engine that runs alone, in a test or a benchmark.

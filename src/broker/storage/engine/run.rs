@@ -38,7 +38,7 @@ impl LogStorage {
             false => world.spawn(engine.clone().watch_disk_task()),
         }
         world.spawn(maintenance().retention_task());
-        world.spawn(Compactor { engine: engine.clone() }.compaction_task());
+        world.spawn(Compactor::new(engine.clone()).compaction_task());
         world.spawn(engine.clone().shortage_task());
         world.spawn(Checkpointer { engine: engine.clone() }.checkpoint_task());
         world.spawn(FileWatcher::watch_task(engine.clone(), copies.clone()));
