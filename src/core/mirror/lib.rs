@@ -17,6 +17,7 @@
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
 
 pub mod acls;
+mod backlogs;
 pub mod call;
 mod copy;
 pub mod coverage;
@@ -37,6 +38,7 @@ pub mod status;
 pub mod tiering;
 pub mod topics;
 
+pub use backlogs::Backlogs;
 pub use copy::{
     Batch, CopyRules, LocalLog, PartitionCopy, Position, Step, lag_of_complete, why_not_copyable,
 };

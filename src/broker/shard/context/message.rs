@@ -379,6 +379,8 @@ pub enum ToMirrors {
     RateUsed {
         mirror: Str,
         bytes: usize,
+        /// The sending shard, if the response was so large that more records are likely to wait.
+        backlog: Option<ShardId>,
     },
     /// All replicas have applied this shard's metadata, in which more than the tier has changed.
     MetadataApplied,

@@ -7,13 +7,14 @@ use super::source::Source;
 use ringlog_admin::topology::Leader;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
-    Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, SortedMap, SortedSet, TokenBucket, TopicPartition,
+    Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, ShardId, SortedMap, SortedSet, TokenBucket,
+    TopicPartition,
 };
 use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
 use ringlog_mirror::{
-    CopyRules, LaneLoads, LocalLog, Position, Problem, SourceView, Step, Wanted, lag_of_complete,
+    Backlogs, CopyRules, LaneLoads, LocalLog, Position, Problem, SourceView, Step, Wanted, lag_of_complete,
 };
 use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_shard_context::LISTED_MAX;
@@ -50,6 +51,7 @@ pub(super) struct Copier {
     /// The partitions that had records in their last fetch, if that fetch was slow.
     busy: RefCell<SortedSet<TopicPartition>>,
     budget: RefCell<TokenBucket>,
+    backlogs: RefCell<Backlogs>,
     /// When the throttle last made a fetch pause.
     throttled_at: Cell<Option<Duration>>,
     /// Notified when a partition needs a lookup, or the copier has ended.
@@ -75,6 +77,7 @@ impl Copier {
             source,
             entries,
             busy,
+            backlogs: RefCell::default(),
             throttled_at: Cell::default(),
             budget: RefCell::new(TokenBucket::empty(Duration::from_secs(1))),
             lookup_due,
@@ -451,10 +454,19 @@ impl Copier {
     }
 
     /// Counts bytes that any shard of this broker has fetched.
-    pub(super) fn spend(&self, bytes: usize) {
+    pub(super) fn spend(&self, bytes: usize, backlog: Option<ShardId>) {
+        backlog
+            .into_iter()
+            .for_each(|shard| self.backlogs.borrow_mut().note(shard, self.node.world().mono()));
         if let Some(rate) = self.rate() {
             self.budget.borrow_mut().take(bytes as f64, rate as f64, self.node.world().mono());
         }
+    }
+
+    /// The most bytes that the throttle allows in one fetch, if the mirror has a throttle.
+    pub(super) fn throttled_bytes(&self) -> Option<usize> {
+        let bytes = self.backlogs.borrow().fetch_bytes(self.rate()?, self.node.world().mono());
+        Some(usize::try_from(bytes).unwrap_or(usize::MAX))
     }
 
     pub(super) fn links(&self) -> usize {

@@ -120,8 +120,12 @@ impl Mirrors {
                     epochs.into_iter().filter_map(|(key, epoch)| self.logs.outline(key, epoch)).collect();
                 out.answer(from, Box::new(MirrorReply { outlines, ..MirrorReply::default() }));
             }
-            ToMirrors::RateUsed { mirror, bytes } => {
-                self.copiers.borrow().get(&mirror).into_iter().for_each(|copier| copier.spend(bytes));
+            ToMirrors::RateUsed { mirror, bytes, backlog } => {
+                self.copiers
+                    .borrow()
+                    .get(&mirror)
+                    .into_iter()
+                    .for_each(|copier| copier.spend(bytes, backlog));
             }
             ToMirrors::MetadataApplied => self.duties_changed.notify(),
         }

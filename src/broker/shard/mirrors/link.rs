@@ -29,7 +29,7 @@ const IDLE_MIN: Duration = Duration::from_micros(500);
 /// The longest pause for a throttle, after which the link looks at its partitions again.
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A throttled fetch asks for a quarter of a second's bytes, but at least for this many.
+/// A throttled fetch asks for at least this many bytes.
 const THROTTLED_BYTES_MIN: usize = 16 * 1024;
 
 /// The most bytes that are appended in one step, because appending copies them.
@@ -119,8 +119,7 @@ impl Link {
         let node = self.source.node();
         let share =
             node.conf().memory.request_bytes / 2 / usize::from(node.shards()) / self.copier.links().max(1);
-        let throttled = self.copier.rate().map(|rate| usize::try_from(rate / 4).unwrap_or(usize::MAX));
-        let most = share.min(throttled.unwrap_or(usize::MAX)).max(THROTTLED_BYTES_MIN);
+        let most = share.min(self.copier.throttled_bytes().unwrap_or(usize::MAX)).max(THROTTLED_BYTES_MIN);
         loop {
             let bytes = self.size.bytes().min(most);
             match node.pool(PoolKind::Requests).try_lease(
@@ -155,7 +154,9 @@ impl Link {
             |data: &PartitionData| data.records.iter().flat_map(|it| &it.0).map(|it| it.len()).sum::<usize>();
         let received: usize = answers.iter().map(|(_, data)| size(data)).sum();
         if self.copier.rate().is_some() && received > 0 {
-            let used = || ToMirrors::RateUsed { mirror: self.copier.name().clone(), bytes: received };
+            let backlog = (received >= bytes / 2).then(|| node.shard_id());
+            let used =
+                || ToMirrors::RateUsed { mirror: self.copier.name().clone(), bytes: received, backlog };
             node.with_outbox(|out| node.every_shard().for_each(|shard| out.send(shard, used())));
         }
         if version < IDS_FROM {
