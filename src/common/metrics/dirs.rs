@@ -15,6 +15,7 @@ use super::text::MetricsText;
 use ringlog_base::{ShardId, SortedMap, TopicId};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 /// At most this many directories are remembered for replicas that the broker doesn't have yet.
 const WISHES_MAX: usize = 10_000;
@@ -150,7 +151,7 @@ pub struct LogDirs {
     /// The number of each topic's replicas in each directory. A shard may have only one of them, so no shard can count them.
     topic_replicas: Mutex<SortedMap<TopicId, Vec<u64>>>,
     /// The time until which the moves of all shards have used up the operator's limit, in µs of the monotonic clock.
-    pub moves_paid_until: AtomicU64,
+    moves_paid_until: AtomicU64,
 }
 
 impl LogDirs {
@@ -218,6 +219,24 @@ impl LogDirs {
         known
             .min_by_key(|&(total, free)| i128::from(free) * 1_000_000 / i128::from(total))
             .unwrap_or((-1, -1))
+    }
+
+    /// The time from which the limit for moves allows more bytes.
+    #[must_use]
+    pub fn moves_paid_until(&self) -> Duration {
+        Duration::from_micros(self.moves_paid_until.load(Ordering::Relaxed))
+    }
+
+    /// Counts bytes that a move has copied against a limit in bytes per second.
+    pub fn charge_moves(&self, bytes: usize, rate: u64, now: Duration) {
+        let paid_until = &self.moves_paid_until;
+        paid_until.fetch_max(u64::try_from(now.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        paid_until.fetch_add(bytes as u64 * 1_000_000 / rate.max(1), Ordering::Relaxed);
+    }
+
+    /// Forgets what moves have taken of an earlier limit.
+    pub fn reset_move_limit(&self) {
+        self.moves_paid_until.store(0, Ordering::Relaxed);
     }
 
     /// Lets `change` read and change the number of a topic's replicas in each directory. Other shards wait meanwhile, so

@@ -455,9 +455,9 @@ impl Copier {
 
     /// Counts bytes that any shard of this broker has fetched.
     pub(super) fn spend(&self, bytes: usize, backlog: Option<ShardId>) {
-        backlog
-            .into_iter()
-            .for_each(|shard| self.backlogs.borrow_mut().note(shard, self.node.world().mono()));
+        if let Some(shard) = backlog {
+            self.backlogs.borrow_mut().note(shard, self.node.world().mono());
+        }
         if let Some(rate) = self.rate() {
             self.budget.borrow_mut().take(bytes as f64, rate as f64, self.node.world().mono());
         }

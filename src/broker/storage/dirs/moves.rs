@@ -8,7 +8,6 @@ use ringlog_metrics::dirs::LogDirs;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A shard copies this many logs at a time. One may wait for its last step, or for a disk.
@@ -148,7 +147,7 @@ impl Moves {
 
     pub(super) fn set_rate(&self, bytes_per_second: Option<u64>) {
         if self.bytes_per_second.replace(bytes_per_second) != bytes_per_second {
-            self.dirs.moves_paid_until.store(0, Ordering::Relaxed);
+            self.dirs.reset_move_limit();
             self.changed.notify();
         }
     }
@@ -156,15 +155,13 @@ impl Moves {
     /// Counts copied bytes against the limit.
     pub(super) fn charge(&self, bytes: usize, now: Duration) {
         if let Some(rate) = self.bytes_per_second.get() {
-            let paid_until = &self.dirs.moves_paid_until;
-            paid_until.fetch_max(u64::try_from(now.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
-            paid_until.fetch_add(bytes as u64 * 1_000_000 / rate.max(1), Ordering::Relaxed);
+            self.dirs.charge_moves(bytes, rate, now);
         }
     }
 
     /// The time from which the limit allows more bytes.
     pub(super) fn paid_until(&self) -> Duration {
-        Duration::from_micros(self.dirs.moves_paid_until.load(Ordering::Relaxed))
+        self.dirs.moves_paid_until()
     }
 
     pub(super) fn begin_stop(&self) {

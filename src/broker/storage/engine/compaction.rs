@@ -105,7 +105,7 @@ impl Compactor {
     /// Waits for a turn if a log is due. The shards take turns on a disk, so that each run has enough memory for its keys.
     async fn next_run(&mut self) -> Option<(Turn, DueLog)> {
         let due = self.choose()?;
-        let turn = self.engine.disk.shared.compactions.join();
+        let turn = self.engine.disk.queue_for_compaction();
         if turn.has_come(self.engine.world.mono()) {
             return Some((turn, due));
         }
@@ -116,7 +116,7 @@ impl Compactor {
     /// The dirtiest log that is due and may run. While a long run waits for its turn, the shard goes on with short ones.
     fn choose(&mut self) -> Option<DueLog> {
         let [short, long] = self.dirtiest();
-        let join = || self.engine.disk.shared.long_compactions.join();
+        let join = || self.engine.disk.queue_for_long_compaction();
         self.long_turn = long.map(|_| self.long_turn.take().unwrap_or_else(join));
         let long = long.filter(|_| self.long_turn.iter().any(|it| it.has_come(self.engine.world.mono())));
         long.into_iter().chain(short).max_by_key(|(_, plan, _)| plan.dirty_millionths())

@@ -2,7 +2,7 @@
 
 use super::owner::StorageEvent;
 use super::shared::Engine;
-use crate::turns::Turns;
+use crate::turns::{Turn, Turns};
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler, Traffic};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -35,11 +35,11 @@ struct Published([AtomicU64; 8]);
 #[derive(Clone, Debug)]
 pub struct SharedDisk {
     shards: Arc<[Published]>,
-    pub(super) compactions: Turns,
+    compactions: Turns,
     /// A long run of compaction needs this turn too, so that short runs always have a turn left.
-    pub(super) long_compactions: Turns,
+    long_compactions: Turns,
     /// The moves from and to the disk.
-    pub(super) copies: Turns,
+    copies: Turns,
 }
 
 impl SharedDisk {
@@ -85,7 +85,7 @@ impl SharedDisk {
 /// What one shard knows about its disk.
 pub(super) struct DiskState {
     scheduler: RefCell<DiskScheduler>,
-    pub(super) shared: SharedDisk,
+    shared: SharedDisk,
     window: Cell<Window>,
     /// Total and usable bytes of the file system; -1 until they are known.
     space: Cell<(i64, i64)>,
@@ -95,6 +95,18 @@ impl DiskState {
     pub(super) fn new(shared: SharedDisk) -> Self {
         let (scheduler, window) = Default::default();
         DiskState { scheduler, shared, window, space: Cell::new((-1, -1)) }
+    }
+
+    pub(super) fn queue_for_compaction(&self) -> Turn {
+        self.shared.compactions.join()
+    }
+
+    pub(super) fn queue_for_long_compaction(&self) -> Turn {
+        self.shared.long_compactions.join()
+    }
+
+    pub(super) fn queue_for_copy(&self) -> Turn {
+        self.shared.copies.join()
     }
 
     pub(super) fn total_bytes(&self) -> i64 {

@@ -134,7 +134,7 @@ impl LogStorage {
 
     /// Waits until few enough moves use the disk. More would crowd out the producers, and no move would end early.
     pub(crate) async fn turn_to_copy(&self) -> Turn {
-        let turn = self.engine.disk.shared.copies.join();
+        let turn = self.engine.disk.queue_for_copy();
         turn.wait(&self.engine.world).await;
         turn
     }
