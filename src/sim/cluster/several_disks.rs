@@ -10,6 +10,7 @@ use crate::moves::{begin_move, locate, wait_for_moves};
 use crate::workload::{SimPartition, topic_name};
 use ringlog_base::{NodeId, SortedSet, TopicPartition};
 use ringlog_cluster::{Command, PartitionEntry, Reassignment};
+use ringlog_metrics::condition::Condition;
 use ringlog_metrics::dirs::DirState;
 use ringlog_seeds::Seeds;
 use std::cell::Cell;
@@ -141,6 +142,8 @@ fn a_failed_disk_takes_only_its_replicas_and_a_new_one_is_filled() {
 fn a_hung_disk_takes_only_its_replicas_until_it_works_again() {
     run(Seeds::new(1, 12), LAYOUT, async |scene| {
         let disk = scene.node.disks().swap_remove(scene.index);
+        // An operator chooses the disk for the replica of a future topic.
+        begin_move(&scene.cluster.exec, &scene.node, &(topic_name(2), 0), &mount_point(scene.index)).await;
         disk.inject_fault(0, DiskFault::Stalls);
         scene.write_until_isolated(Duration::from_secs(6)).await;
         // The leaders may have been quicker than the broker itself.
@@ -153,6 +156,13 @@ fn a_hung_disk_takes_only_its_replicas_until_it_works_again() {
             async || scene.node.replicas().iter().filter(|it| it.partition.topic != old).count() == 3;
         health::wait_until(&scene.cluster, "the new replicas are open", are_open).await;
         assert_eq!(disk.partitions(), scene.on_disk);
+        // A replica that waits to be created on the disk is offline. It hasn't lost its disk, for which `doctor` would advise an
+        // unclean election.
+        scene.cluster.create_topic(2, 1).await;
+        let is_offline = async || scene.entries().iter().any(|(_, it)| !it.offline.is_empty());
+        health::wait_until(&scene.cluster, "the replica on the hung disk is offline", is_offline).await;
+        let conditions: Vec<_> = scene.node.shards().iter().flat_map(|it| it.conditions()).collect();
+        assert!(!conditions.iter().any(|it| matches!(it, Condition::ReplicasOffline(_))), "{conditions:?}");
         disk.clear_fault();
     });
 }
