@@ -279,7 +279,7 @@ fn a_slow_disk_that_ends_the_commits_of_other_shards_does_not_hang() {
                 run.exec.sleep(nth * Duration::from_millis(300)).await;
                 for _ in 0..3 {
                     assert_eq!(append(&run, partition, 0..1, 1).await, 0);
-                    // The first commits are quicker, because no other commit ends before them.
+                    // Flushes slow down only now. A first flush of 3 s would count as a hang, because no shard commits meanwhile.
                     run.node.disk().slow_down_flushes(Duration::from_secs(3));
                 }
             };

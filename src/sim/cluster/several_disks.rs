@@ -156,8 +156,8 @@ fn a_hung_disk_takes_only_its_replicas_until_it_works_again() {
             async || scene.node.replicas().iter().filter(|it| it.partition.topic != old).count() == 3;
         health::wait_until(&scene.cluster, "the new replicas are open", are_open).await;
         assert_eq!(disk.partitions(), scene.on_disk);
-        // A replica that waits to be created on the disk is offline. It hasn't lost its disk, for which `doctor` would advise an
-        // unclean election.
+        // A replica that waits to be created on the disk is offline. The broker must not report that disk as lost, or `doctor`
+        // would advise an unclean election.
         scene.cluster.create_topic(2, 1).await;
         let is_offline = async || scene.entries().iter().any(|(_, it)| !it.offline.is_empty());
         health::wait_until(&scene.cluster, "the replica on the hung disk is offline", is_offline).await;

@@ -89,10 +89,10 @@ pub(super) enum Side {
     Accepted,
 }
 
-/// A node's end of a connection before it is split.
+/// A node's end of a connection. `split` turns it into a receiving half and a sending half.
 pub struct BrokerEnd(Rc<Connection>, Side);
 
-/// A node's receiving half of a connection, with the cell that records when data last arrived.
+/// A node's receiving half of a connection. The cell holds the time at which data last arrived.
 struct Incoming(Rc<Connection>, Side, Rc<Cell<Duration>>);
 
 /// A node's sending half.
@@ -253,7 +253,7 @@ impl PeerWatch for BrokerEnd {
     async fn hung_up(&self) -> NetError {
         let BrokerEnd(connection, side) = self;
         connection.closed.until(|| connection.incoming(*side).closed.get()).await;
-        // A closed pipe has no more frames, so this only waits until the direction isn't cut.
+        // The close can't arrive while the network is cut. A closed pipe has no frames, so `next` only waits for the repair.
         connection.next(*side, &Cell::default()).await;
         NetError::Closed
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub(super) const WATCH_TICK: Duration = Duration::from_millis(250);
 /// A shard may wait this long behind the commits of other shards. A longer wait means that its own write is stuck.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(7500);
-/// The runs of compaction and the moves that a disk has at a time.
+/// The most compaction runs, and the most moves, that may use one disk at the same time.
 pub(super) const COMPACTIONS_MAX: usize = 2;
 const COPIES_MAX: usize = 2;
 
@@ -38,7 +38,7 @@ pub struct SharedDisk {
     compactions: Turns,
     /// A long run of compaction needs this turn too, so that short runs always have a turn left.
     long_compactions: Turns,
-    /// The moves from and to the disk.
+    /// The queue for moves that have this disk as their source or target.
     copies: Turns,
 }
 

@@ -73,7 +73,7 @@ pub(super) struct Signals {
     pub(super) recovered: Notify,
     /// A second has passed. Periodic tasks share this timer, so that an idle shard wakes only once for all of them.
     pub(super) ticked: Notify,
-    /// Other shards may have changed the directory's state. Unlike `ticked`, this signal goes on while the disk hangs.
+    /// It is time to check whether another shard has found the disk hung. `ticked` can't serve, because a hung disk blocks its task.
     pub(super) dir_checked: Notify,
     /// Batches were appended.
     pub(super) commit_due: Notify,
