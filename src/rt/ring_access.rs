@@ -11,6 +11,10 @@ use std::io;
 /// The oldest kernel version that has all features of io_uring that the runtime needs.
 const KERNEL_MIN: (u32, u32) = (5, 11);
 
+/// The locked memory that must be free before glommio starts. glommio first probes the kernel with a ring of two pages, and
+/// panics if that fails. The rest is a margin for other processes of the user that start at the same moment.
+const SPARE_MEMLOCK_BYTES: usize = 256 * 1024;
+
 /// Why this process can't use io_uring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RingRefusal {
@@ -90,19 +94,15 @@ impl KernelState {
     }
 }
 
-/// Checks that io_uring can be used. Without this check glommio would panic with a message that the kernel is too old.
+/// Raises the limit on locked memory as far as allowed, and checks that io_uring can be used. Without this check glommio
+/// would panic with a message that the kernel is too old.
 ///
 /// # Errors
 /// The reason why io_uring can't be used.
 pub fn check_ring_access() -> Result<(), RingRefusal> {
-    Ring::on_uring(false).map(drop).map_err(|error| explain(&error, KernelState::read()))
-}
-
-/// Like `check_ring_access`, but first raises the limit on locked memory, and checks what glommio demands of the limit.
-pub(super) fn claim_ring_access() -> Result<(), RingRefusal> {
     match locked_memory_max() {
         limit if limit < MEMLOCK_BYTES_MIN => Err(RingRefusal::Memlock(limit)),
-        _ => check_ring_access(),
+        _ => Ring::check_uring(SPARE_MEMLOCK_BYTES).map_err(|error| explain(&error, KernelState::read())),
     }
 }
 
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn shards_use_io_uring_where_it_is_allowed_unless_epoll_is_chosen() {
-        let expected = match claim_ring_access() {
+        let expected = match check_ring_access() {
             Ok(_) => [Some(true), Some(true), Some(false)],
             Err(_) => [Some(false), None, Some(false)],
         };

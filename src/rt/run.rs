@@ -6,7 +6,7 @@ use super::drive::drive;
 use super::executor::{self, BoxedTask};
 use super::memory::ArenaMap;
 use super::mesh::{MeshSetup, RtMesh, mesh_setups};
-use super::ring_access::{backend_from_environment, claim_ring_access, explain_failed_start};
+use super::ring_access::{backend_from_environment, check_ring_access, explain_failed_start};
 use super::spin::SpinPolicy;
 use super::start::{PreparedConf, StartError, pin_thread, prepare, processors, processors_to_pin};
 use super::stop::{SignalWaiter, StopSignals};
@@ -147,7 +147,7 @@ fn start_on_backend(
     if backend == IoBackend::Epoll {
         return start(false);
     }
-    let refusal = match claim_ring_access().and_then(|()| start(true).map_err(|it| explain_failed_start(&it)))
+    let refusal = match check_ring_access().and_then(|()| start(true).map_err(|it| explain_failed_start(&it)))
     {
         Ok(shards) => return Ok(shards),
         Err(refusal) if backend == IoBackend::IoUring => return Err(StartError::RingRefused(refusal)),

@@ -116,6 +116,11 @@ impl Ring {
         Ok(Self::on(Backend::Uring(Uring::new(large_queues)?)))
     }
 
+    /// Checks that a ring on io_uring can be created, and that `spare_bytes` can be locked besides.
+    pub(super) fn check_uring(spare_bytes: usize) -> io::Result<()> {
+        Uring::new(false)?.check_locked_memory(spare_bytes)
+    }
+
     /// Creates a ring on epoll and threads. The threads wake the shard with `shard_waker`.
     pub(super) fn on_epoll(shard_waker: Arc<ThreadWaker>) -> io::Result<Rc<Self>> {
         Ok(Self::on(Backend::Epoll(RefCell::new(Epoll::new(shard_waker)?))))

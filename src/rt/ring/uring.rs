@@ -42,6 +42,30 @@ impl Uring {
         Ok(Uring { uring: RefCell::new(uring), receive_pool })
     }
 
+    /// Fails with ENOMEM unless this many more bytes can be locked. The test registers a buffer, because the kernel returns the
+    /// memory of an unregistered buffer at once, and that of a closed ring only some milliseconds later.
+    pub(super) fn check_locked_memory(&self, bytes: usize) -> io::Result<()> {
+        let uring = self.uring.borrow();
+        let (read_write, flags) =
+            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: the mapping is new, no operation of the ring refers to it, and it is unregistered before it is unmapped.
+        unsafe {
+            let start = libc::mmap(std::ptr::null_mut(), bytes, read_write, flags, -1, 0);
+            if start == libc::MAP_FAILED {
+                return Err(io::Error::last_os_error());
+            }
+            // A huge page would count in full.
+            libc::madvise(start, bytes, libc::MADV_NOHUGEPAGE);
+            let registered =
+                uring.submitter().register_buffers(&[libc::iovec { iov_base: start, iov_len: bytes }]);
+            let outcome = registered.and_then(|()| uring.submitter().unregister_buffers());
+            libc::munmap(start, bytes);
+            // Shards need no registered buffers, so another error is no reason to refuse io_uring.
+            outcome
+                .or_else(|error| if error.raw_os_error() == Some(libc::ENOMEM) { Err(error) } else { Ok(()) })
+        }
+    }
+
     /// The kernel makes flushes on worker threads, and allows only four for each processor by default.
     pub(super) fn share_among_disks(&self, disks: usize) -> usize {
         let mut limits = [u32::try_from(2 * DISK_CALLS_MAX * disks).unwrap_or(u32::MAX), 0];

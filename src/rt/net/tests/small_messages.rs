@@ -2,7 +2,7 @@
 
 use super::{IDLE, Server, assert_echoed, echo, frame};
 use crate::ring::Ring;
-use crate::ring_access::{backend_from_environment, claim_ring_access};
+use crate::ring_access::{backend_from_environment, check_ring_access};
 use bytes::Bytes;
 use ringlog_conf::IoBackend;
 use ringlog_io::NetError;
@@ -50,7 +50,7 @@ fn a_connection_changes_between_small_and_large_frames() {
     }
     let by_ring = server.end()[0].ring_receives_total;
     let can_receive = backend_from_environment().unwrap() != IoBackend::Epoll
-        && claim_ring_access().is_ok()
+        && check_ring_access().is_ok()
         && Ring::on_uring(false).unwrap().can_receive();
     assert_eq!(by_ring >= 10 * sizes.len() as u64, can_receive, "{by_ring}");
 }
