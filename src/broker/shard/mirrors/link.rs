@@ -153,8 +153,9 @@ impl Link {
         let size =
             |data: &PartitionData| data.records.iter().flat_map(|it| &it.0).map(|it| it.len()).sum::<usize>();
         let received: usize = answers.iter().map(|(_, data)| size(data)).sum();
+        let has_backlog = received >= bytes / 2;
         if self.copier.rate().is_some() && received > 0 {
-            let backlog = (received >= bytes / 2).then(|| node.shard_id());
+            let backlog = has_backlog.then(|| node.shard_id());
             let used =
                 || ToMirrors::RateUsed { mirror: self.copier.name().clone(), bytes: received, backlog };
             node.with_outbox(|out| node.every_shard().for_each(|shard| out.send(shard, used())));
@@ -172,7 +173,7 @@ impl Link {
             busy.extend(work.awake_wanted().filter(|(_, it)| it.is_behind).map(|(key, _)| key));
             busy.extend(answers.iter().filter(|(_, data)| size(data) > 0).map(|(key, _)| *key));
         }
-        let has_more = self.take_answers(answers, &work.wanted, at_ms).await? || received >= bytes / 2;
+        let has_more = self.take_answers(answers, &work.wanted, at_ms).await? || has_backlog;
         self.balance(received, &busy);
         self.size.observe(received, has_more, took);
         Ok(if quota_pause.is_zero() {

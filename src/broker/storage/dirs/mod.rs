@@ -145,7 +145,9 @@ impl ShardStorage {
     ) {
         let (homes, usable) = (&self.0.homes, self.0.usable());
         for &key in keys.iter().filter(|key| homes.get(**key).is_none()) {
-            homes.set(key, wish(key).filter(|dir| usable.contains(dir)));
+            if let Some(dir) = wish(key).filter(|dir| usable.contains(dir)) {
+                homes.set(key, Some(dir));
+            }
         }
         homes.place(keys, &usable, is_cordoned);
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A shard copies this many logs at a time. One may wait for its last step, or for a disk.
-const COPIES_MAX: usize = 2;
+const COPIES_PER_SHARD_MAX: usize = 2;
 
 /// The copy of a log that is moving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(super) struct Moves {
 impl Moves {
     pub(super) fn new(dirs: Arc<LogDirs>, shard: ShardId) -> Self {
         let (moves, changed, bytes_per_second, is_stopping) = Default::default();
-        let copies = Rc::new(Semaphore::new(COPIES_MAX));
+        let copies = Rc::new(Semaphore::new(COPIES_PER_SHARD_MAX));
         Moves { dirs, shard, moves, changed, copies, bytes_per_second, is_stopping }
     }
 

@@ -61,10 +61,7 @@ impl Shortage {
             self.note_error(error);
             self.unwritten.set_lacks_room(true);
         }
-        if self.journal_error.replace(error.cloned()).is_some()
-            && error.is_none()
-            && self.hang.get() == Hang::None
-        {
+        if self.journal_error.replace(error.cloned()).is_some() && error.is_none() && !self.has_hang() {
             self.unwritten.resume();
         }
     }
@@ -112,7 +109,7 @@ impl Shortage {
 impl Engine {
     /// If the journal lacks room or its disk hangs, marks the logs whose appends wait in a lane as stalled.
     pub(super) fn stall_appends(&self, lane: usize) {
-        let hung = || (self.shortage.hang.get() != Hang::None).then(|| self.hung());
+        let hung = || self.shortage.has_hang().then(|| self.hung());
         let Some(cause) = self.shortage.journal_error().or_else(hung) else { return };
         self.journal.unwritten.stall();
         let waiting: SortedSet<_> = self.journal.lanes.all()[lane].tail().partitions().collect();
@@ -192,7 +189,7 @@ impl Engine {
             }
             self.signals.plan_due.notify();
             self.forget_unblocked();
-            if !self.saves_space() && self.shortage.hang.get() == Hang::None {
+            if !self.saves_space() && !self.shortage.has_hang() {
                 self.retry_blocked();
             }
         }
@@ -265,7 +262,7 @@ impl LogStorage {
     #[must_use]
     pub fn lacks_room(&self) -> bool {
         let shortage = &self.engine.shortage;
-        shortage.is_disk_full.get() || shortage.is_acute() && shortage.hang.get() == Hang::None
+        shortage.is_disk_full.get() || shortage.is_acute() && !shortage.has_hang()
     }
 
     /// The logs that are stalled or couldn't be opened for lack of room, and since when, by the monotonic clock.
