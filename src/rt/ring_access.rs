@@ -12,7 +12,7 @@ use std::io;
 const KERNEL_MIN: (u32, u32) = (5, 11);
 
 /// The locked memory that must be free before glommio starts. glommio first probes the kernel with a ring of two pages, and
-/// panics if that fails. The rest is a margin for other processes of the user that start at the same moment.
+/// panics if it can't create the ring. The amount is much larger, because the user's other processes may lock memory meanwhile.
 const SPARE_MEMLOCK_BYTES: usize = 256 * 1024;
 
 /// Why this process can't use io_uring.

@@ -116,7 +116,7 @@ impl Ring {
         Ok(Self::on(Backend::Uring(Uring::new(large_queues)?)))
     }
 
-    /// Checks that a ring on io_uring can be created, and that `spare_bytes` can be locked besides.
+    /// Checks that an io_uring can be created and still leaves `spare_bytes` of locked memory free.
     pub(super) fn check_uring(spare_bytes: usize) -> io::Result<()> {
         Uring::new(false)?.check_locked_memory(spare_bytes)
     }

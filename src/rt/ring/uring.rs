@@ -42,8 +42,8 @@ impl Uring {
         Ok(Uring { uring: RefCell::new(uring), receive_pool })
     }
 
-    /// Fails with ENOMEM unless this many more bytes can be locked. The test registers a buffer, because the kernel returns the
-    /// memory of an unregistered buffer at once, and that of a closed ring only some milliseconds later.
+    /// Fails with ENOMEM unless this many more bytes can be locked. The check uses a registered buffer, whose memory the kernel
+    /// releases at once. A second ring wouldn't do: its memory stays locked for some milliseconds after it is closed.
     pub(super) fn check_locked_memory(&self, bytes: usize) -> io::Result<()> {
         let uring = self.uring.borrow();
         let (read_write, flags) =
@@ -60,7 +60,7 @@ impl Uring {
                 uring.submitter().register_buffers(&[libc::iovec { iov_base: start, iov_len: bytes }]);
             let outcome = registered.and_then(|()| uring.submitter().unregister_buffers());
             libc::munmap(start, bytes);
-            // Shards need no registered buffers, so another error is no reason to refuse io_uring.
+            // Only ENOMEM matters. Other errors concern registered buffers, and shards work without them.
             outcome
                 .or_else(|error| if error.raw_os_error() == Some(libc::ENOMEM) { Err(error) } else { Ok(()) })
         }
