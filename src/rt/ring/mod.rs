@@ -116,7 +116,7 @@ impl Ring {
         Ok(Self::on(Backend::Uring(Uring::new(large_queues)?)))
     }
 
-    /// Checks that an io_uring can be created and still leaves `spare_bytes` of locked memory free.
+    /// Checks that the process can create an io_uring and then lock another `spare_bytes` of memory.
     pub(super) fn check_uring(spare_bytes: usize) -> io::Result<()> {
         Uring::new(false)?.check_locked_memory(spare_bytes)
     }

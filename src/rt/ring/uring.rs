@@ -42,8 +42,8 @@ impl Uring {
         Ok(Uring { uring: RefCell::new(uring), receive_pool })
     }
 
-    /// Fails with ENOMEM unless this many more bytes can be locked. The check uses a registered buffer, whose memory the kernel
-    /// releases at once. A second ring wouldn't do: its memory stays locked for some milliseconds after it is closed.
+    /// Fails with ENOMEM unless this many more bytes can be locked. The check registers a buffer instead of creating a second
+    /// ring, because the kernel unlocks a buffer at once, but keeps a closed ring's memory locked for a few milliseconds.
     pub(super) fn check_locked_memory(&self, bytes: usize) -> io::Result<()> {
         let uring = self.uring.borrow();
         let (read_write, flags) =
