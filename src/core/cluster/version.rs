@@ -23,8 +23,11 @@ impl MetadataVersion {
     /// The version of 0.4.0. `docs/operations.md` lists the features that need it.
     pub const V0_4: MetadataVersion = MetadataVersion(35);
 
+    /// The version of 0.5.0.
+    pub const V0_5: MetadataVersion = MetadataVersion(36);
+
     /// The version with which new clusters begin.
-    pub const NEWEST: MetadataVersion = MetadataVersion::V0_4;
+    pub const NEWEST: MetadataVersion = MetadataVersion::V0_5;
 
     #[must_use]
     pub const fn level(self) -> i16 {
@@ -114,6 +117,6 @@ mod tests {
         assert_eq!(agreed(32, 33), None);
         assert_eq!(agreed(33, 34), Some(MetadataVersion::OLDEST));
         assert_eq!(agreed(33, 40), Some(MetadataVersion::NEWEST));
-        assert_eq!((agreed(36, 40), agreed(7, 31)), (None, None));
+        assert_eq!((agreed(37, 40), agreed(7, 31)), (None, None));
     }
 }
