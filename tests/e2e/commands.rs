@@ -38,6 +38,12 @@ impl Cluster {
         self.scratch
     }
 
+    /// Kills the broker, and returns its folder for another start.
+    pub(crate) fn kill(self) -> TestDir {
+        self.broker.kill();
+        self.scratch
+    }
+
     /// Runs a command with this standard input.
     pub(crate) fn run(&self, arguments: &str, input: &str) -> Output {
         let mut command = Command::new(crate::broker::binary());
@@ -313,7 +319,7 @@ fn groups_continue_where_they_are_told_to() {
 }
 
 /// A producer with a transactional ID.
-struct Transaction {
+pub(crate) struct Transaction {
     client: TestClient,
     id: &'static str,
     producer: (i64, i16),
@@ -321,7 +327,7 @@ struct Transaction {
 }
 
 impl Transaction {
-    fn new(cluster: &Cluster, id: &'static str) -> Self {
+    pub(crate) fn new(cluster: &Cluster, id: &'static str) -> Self {
         let mut client = cluster.broker.client();
         let find = FindCoordinatorRequest { key: id.into(), key_type: 1, ..Default::default() };
         wait_for("the coordinator", || {
@@ -341,8 +347,12 @@ impl Transaction {
     }
 
     fn write(&mut self, value: &str) {
+        self.write_to("t", value);
+    }
+
+    pub(crate) fn write_to(&mut self, name: &str, value: &str) {
         let (producer_id, producer_epoch) = self.producer;
-        let topic = AddPartitionsToTxnTopic { name: "t".into(), partitions: vec![0] };
+        let topic = AddPartitionsToTxnTopic { name: name.into(), partitions: vec![0] };
         let add = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.into(),
             v3_and_below_producer_id: producer_id,
@@ -362,14 +372,14 @@ impl Transaction {
             .record(now, None, Some(value.as_bytes()))
             .build();
         self.sequence += 1;
-        let mut request = crate::broker::client::produce_request("t", 0, batch, -1);
+        let mut request = crate::broker::client::produce_request(name, 0, batch, -1);
         request.transactional_id = Some(self.id.into());
         let written: ProduceResponse =
             self.client.call(crate::broker::client::PRODUCE, &request).expect("a response");
         assert_eq!(written.responses[0].partition_responses[0].error_code, 0, "{value}");
     }
 
-    fn end(&mut self, committed: bool) -> ErrorCode {
+    pub(crate) fn end(&mut self, committed: bool) -> ErrorCode {
         let (producer_id, producer_epoch) = self.producer;
         let end = EndTxnRequest { transactional_id: self.id.into(), producer_id, producer_epoch, committed };
         let ended: EndTxnResponse = self.client.call((26, 3), &end).expect("a response");

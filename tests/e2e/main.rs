@@ -18,5 +18,6 @@ mod profiles;
 mod retention;
 mod settings;
 mod storage;
+mod stored;
 mod tiering;
 mod versions;

@@ -22,7 +22,7 @@ fn a_cluster_of_version_33_is_refused_until_its_version_is_raised() {
     let first = log.entries.iter_mut().find(|entry| !entry.data.is_empty()).unwrap();
     // An entry begins with the number of its records plus one.
     let mut records = first.data.to_vec();
-    assert_eq!(records[1..4], [VERSION, 0, 35]);
+    assert_eq!(records[1..4], [VERSION, 0, 36]);
     records[3] = 33;
     first.data = records.into();
     write(&log);
