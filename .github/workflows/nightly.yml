@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The step `upgrade` builds an older commit.
+          # The steps `upgrade` and `formats` build older commits.
           fetch-depth: 0
       - uses: actions/setup-java@v4
         with:
