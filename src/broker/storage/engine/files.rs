@@ -255,6 +255,10 @@ impl FileKeeper {
         let Some((chunk, position)) = journal.lanes.lane_mut(lane).take_chunk() else { return Ok(false) };
         let Some(position) = position else { return Ok(true) };
         let (files, path) = (&journal.files, journal.path(JournalName::Index(chunk.end.file)));
+        if position == 0 {
+            // The head has to name the file too.
+            self.engine.signals.planned.notify();
+        }
         let file = if position == 0 { files.create(&path).await } else { files.open(&path).await };
         match async { write_at(files, &file?, position, &chunk.bytes).await }.await {
             Err(error @ IoError::Failed { .. }) => Err(error),

@@ -6,7 +6,7 @@ use crate::journal::{Lane, publish};
 use crate::{RETRY_PAUSE, StorageError};
 use futures_lite::future::or;
 use ringlog_io::{File, IoError};
-use ringlog_log::journal::{ChainHead, JournalHead, JournalName};
+use ringlog_log::journal::{Address, ChainHead, JournalHead, JournalName};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -112,15 +112,23 @@ pub(super) async fn head_task(engine: Rc<Engine>) {
     }
 }
 
+/// The file of the entry that ends at an address.
+fn last_file(end: Address) -> Option<u32> {
+    end.file.number.checked_sub(u32::from(end.position == 0))
+}
+
 /// The first entry after an idle period is recorded at once, so that a restart detects a stale copy of the journal from
-/// that period. So is progress that lets a file be freed.
+/// that period. So is the first entry of a file, so that a restart misses the file, and progress that lets a file be freed.
 async fn wait_until_due(engine: &Engine, written: &JournalHead, written_at: Option<Duration>) {
     let (world, lanes) = (&engine.world, &engine.journal.lanes);
     let differs = |(lane, head): (&Lane, &ChainHead)| {
         (lane.chain().needed_from(), lane.tail().durable()) != (head.oldest, head.durable)
     };
     engine.signals.flushed.until(|| lanes.all().iter().zip(&written.chains).any(differs)).await;
-    let is_urgent = || engine.life.is_stopping() || lanes.all().iter().any(|it| it.chain().awaits_head());
+    let is_awaited = |(lane, head): (&Lane, &ChainHead)| {
+        lane.chain().awaits_head() || last_file(lane.tail().durable()) != last_file(head.durable)
+    };
+    let is_urgent = || engine.life.is_stopping() || lanes.all().iter().zip(&written.chains).any(is_awaited);
     let (latest, mut seen) = (written_at.map_or(Duration::ZERO, |at| at + HEAD_AGE_MAX), None);
     while seen.replace(engine.journal.lanes.durable()) != Some(engine.journal.lanes.durable())
         && world.mono() < latest
