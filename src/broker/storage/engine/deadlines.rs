@@ -43,7 +43,10 @@ impl Deadlines {
     /// Brings the deadline of a file forward.
     pub(super) fn advance(&self, id: FileId, deadline_ms: i64) {
         self.add(id, deadline_ms);
-        self.files.borrow_mut().entry(id).and_modify(|it| *it = deadline_ms.min(*it));
+        if let Some(it) = self.files.borrow_mut().get_mut(&id).filter(|it| deadline_ms < **it) {
+            *it = deadline_ms;
+            self.has_unsaved.set(true);
+        }
     }
 
     pub(super) fn files(&self) -> Vec<FileId> {

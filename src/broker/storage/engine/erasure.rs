@@ -2,20 +2,29 @@
 //!
 //! The request makes the deadlines of the journal's files due, and the planner does the rest. No file is used again
 //! meanwhile. A file counts as erased only when a listing of the directory lacks it.
+//!
+//! The deletion of a topic needs no request. It makes the deadlines near, so that spare time erases the files.
 
 use super::LogStorage;
 use super::shared::Engine;
 use crate::files::size_at;
 use crate::status::Work;
-use ringlog_base::{SortedMap, SortedSet, TopicPartition};
+use ringlog_base::{SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::journal::{FileId, JournalName};
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The time between two looks at the files.
 const INTERVAL: Duration = Duration::from_millis(500);
+
+/// A deadline is near in this last part of `journal.erase.ms`: by default on the last of seven days.
+const NEAR_DIVISOR: u32 = 7;
+
+/// The most deleted topics that are remembered until their logs are removed.
+const DELETED_TOPICS_MAX: usize = 1024;
 
 /// How far a shard has come with a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,17 +37,50 @@ pub struct EraseProgress {
     pub kept: Vec<String>,
 }
 
-/// The request that a shard works on, or has finished.
 #[derive(Default)]
-pub(super) struct Erasure(RefCell<Option<EraseProgress>>);
+pub(super) struct Erasure {
+    /// The request that the shard works on, or has finished.
+    progress: RefCell<Option<EraseProgress>>,
+    deleted_topics: RefCell<VecDeque<TopicId>>,
+}
 
 impl Erasure {
     pub(super) fn is_running(&self) -> bool {
-        self.0.borrow().as_ref().is_some_and(|it| !it.is_done)
+        self.progress.borrow().as_ref().is_some_and(|it| !it.is_done)
     }
 
     fn request(&self) -> Option<u64> {
-        self.0.borrow().as_ref().map(|it| it.request)
+        self.progress.borrow().as_ref().map(|it| it.request)
+    }
+
+    pub(super) fn note_deleted(&self, topic: TopicId) {
+        let mut topics = self.deleted_topics.borrow_mut();
+        topics.push_front(topic);
+        topics.truncate(DELETED_TOPICS_MAX);
+    }
+}
+
+impl Engine {
+    /// The latest deadline that is near.
+    pub(super) fn near_deadline_ms(&self) -> i64 {
+        let ahead_ms = i64::try_from((self.conf.erase_within / NEAR_DIVISOR).as_millis()).unwrap_or(i64::MAX);
+        self.world.wall_ms().saturating_add(ahead_ms)
+    }
+
+    /// Call this when a log has given up its spans. If its topic is deleted, all deadlines become near, because any of
+    /// their files may have outdated copies of its records.
+    pub(super) fn hasten_erasure(&self, removed: TopicPartition) {
+        if !self.erasure.deleted_topics.borrow().contains(&removed.topic) {
+            return;
+        }
+        self.add_deadlines();
+        let near_ms = self.near_deadline_ms();
+        let inherited = self.journal.inherited().files().iter().filter(|it| it.erase_by_ms().is_some());
+        for file in inherited.filter(|it| !it.is_freed()) {
+            file.erase_by(near_ms);
+            self.deadlines.advance(file.id(), near_ms);
+        }
+        self.deadlines.files().into_iter().for_each(|id| self.deadlines.advance(id, near_ms));
     }
 }
 
@@ -50,7 +92,7 @@ impl LogStorage {
         if request != engine.erasure.request() {
             engine
                 .erasure
-                .0
+                .progress
                 .replace(request.map(|request| EraseProgress { request, ..EraseProgress::default() }));
             if let Some(request) = request {
                 engine.world.spawn(erase_task(engine.clone(), request));
@@ -60,7 +102,7 @@ impl LogStorage {
 
     #[must_use]
     pub fn erase_progress(&self) -> Option<EraseProgress> {
-        self.engine.erasure.0.borrow().clone()
+        self.engine.erasure.progress.borrow().clone()
     }
 }
 
@@ -81,7 +123,7 @@ async fn erase_task(engine: Rc<Engine>, request: u64) {
             Ok(mut progress) => {
                 // One listing may miss a file that is being renamed.
                 progress.is_done &= std::mem::replace(&mut was_clean, progress.is_done);
-                engine.erasure.0.replace(Some(progress));
+                engine.erasure.progress.replace(Some(progress));
             }
             Err(error) if error.is_shortage() => {}
             Err(error) => engine.fail_log_dir(&error.into()),

@@ -313,6 +313,7 @@ impl LogStorage {
     /// stalled, because they have files too.
     #[must_use]
     pub fn forget_topic(&self, id: TopicId) -> Vec<TopicPartition> {
+        self.engine.erasure.note_deleted(id);
         let mut keys = self.engine.shortage.take_of_topic(id);
         keys.extend(self.engine.repairs.unopened_of(id));
         keys
@@ -325,6 +326,7 @@ impl LogStorage {
         if let Ok(Some(log)) = closed::examine(engine, &own, false).await {
             log.for_each_span(|span| engine.journal.released.add(span));
         }
+        engine.hasten_erasure(key);
         engine.save_deadlines().await;
         // A restart must find neither a part of the directory, nor the directory after the journal has freed its spans.
         let (dir, doomed) = (engine.dir_of(key), engine.dir_of(key).with_extension(UNFINISHED_EXTENSION));

@@ -243,6 +243,7 @@ impl Planning {
         let situation = Situation {
             now,
             now_ms: engine.world.wall_ms(),
+            near_ms: Some(engine.near_deadline_ms()),
             traffic: engine.traffic(),
             free_bytes: u64::try_from(engine.disk.usable_bytes()).unwrap_or(u64::MAX)
                 / u64::from(engine.conf.shards),

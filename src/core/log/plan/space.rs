@@ -4,7 +4,7 @@
 //! | reason | files | at any load | in spare time |
 //! |---|---|---|---|
 //! | space | those with the fewest live bytes | dead bytes exceed a limit; `Urgent` if the disk is about to be full | they reach half of a limit |
-//! | erasure | those with deleted records | at their deadline | the traffic is light |
+//! | erasure | those with deleted records | at their deadline | the deadline is near, or the traffic is light |
 //! | the journal is small | all | the broker stops | the broker is idle |
 
 use super::{
@@ -64,6 +64,8 @@ pub struct Situation {
     /// The monotonic clock, and the wall clock in ms.
     pub now: Duration,
     pub now_ms: i64,
+    /// The deadlines up to this time are near. Their files are erased in spare time, however heavy the traffic is.
+    pub near_ms: Option<i64>,
     pub traffic: Traffic,
     /// This shard's share of the disk's free space.
     pub free_bytes: u64,
@@ -202,6 +204,10 @@ impl Used<'_> {
     /// Whether this shard may sort the file while the shards take turns in the file `shared`.
     fn has_turn(self, shared: Option<Used<'_>>) -> bool {
         self.file.others.is_none() || shared.is_none_or(|it| it.file.id == self.file.id && !it.is_ahead())
+    }
+
+    fn is_deadline_near(self, now: &Situation) -> bool {
+        self.file.erase_by_ms.is_some() && self.file.erase_by_ms <= now.near_ms
     }
 
     fn is_open(self) -> bool {
@@ -343,7 +349,8 @@ impl SpacePlanner {
         } else if let Some(first) = overdue {
             Some(round(first, Pace::Needed, &is_overdue))
         } else if now.traffic.has_spare_time && !awaits_turn && now.free_bytes >= 2 * limits.file_bytes {
-            self.light_round(limits, now, &all, live_bytes, dead.logs)
+            near_round(limits, now, &all)
+                .or_else(|| self.light_round(limits, now, &all, live_bytes, dead.logs))
                 .or_else(|| self.crowded_file(&all).map(|found| reclaim(found, Pace::Spare)))
         } else {
             None
@@ -361,7 +368,10 @@ impl SpacePlanner {
             let is_in_the_way =
                 is_short && it.live_percent() <= LIVE_PERCENT_MAX && !(is_new(it) && plan.round.is_some());
             if it.is_open()
-                && (is_wanted || is_overdue(it) || is_in_the_way || (is_old && now.now >= self.light_from))
+                && (is_wanted
+                    || is_overdue(it)
+                    || is_in_the_way
+                    || (is_old && (now.now >= self.light_from || it.is_deadline_near(now))))
             {
                 plan.close.push(it.file.id.chain);
             }
@@ -510,6 +520,13 @@ impl SpacePlan {
             self.deallocate.push(file.id.at(file.freed)..file.id.at(upto));
         }
     }
+}
+
+/// A round in spare time for the files whose deadlines are near.
+fn near_round(limits: &Limits, now: &Situation, all: &[Used<'_>]) -> Option<Round> {
+    let is_near = |it: &Used<'_>| it.is_deadline_near(now) && it.is_live() && !it.is_open();
+    let first = all.iter().position(is_near)?;
+    Some(round_from(limits, now, &all[first..], Pace::Spare, true, &is_near))
 }
 
 /// The shared file to sort on a nearly full disk, however little this shard gains. Its blocks are freed only when all shards

@@ -388,6 +388,7 @@ impl Shard {
         let situation = Situation {
             now: self.now,
             now_ms: self.now_ms(),
+            near_ms: None,
             traffic: self.traffic,
             free_bytes: self.disk.free_bytes(),
             shards: 1,
