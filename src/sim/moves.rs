@@ -141,6 +141,32 @@ mod tests {
     }
 
     #[test]
+    fn a_move_loses_nothing_to_reads_that_fail_for_a_while() {
+        Seeds::new(4, 100).run(|seed| {
+            let (exec, mut layers) = (Exec::new(seed), ConfigLayers::default());
+            draw_settings(&exec, &mut layers);
+            let run = SimRun::new(&exec, layers);
+            run.node.add_disks(1);
+            run.clone().run_to_end(async move {
+                let (exec, node, place) = (&run.exec, &run.node, (topic_name(0), 0));
+                node.start().await;
+                admin::create_with(&run, &place.0, 1, &[("segment.ms", "15".to_owned())]).await;
+                run.histories.borrow_mut().insert((0, 0), PartitionHistory::default());
+                run.spawn(Producer::new(run.clone(), 0, &[(0, 0)]).run());
+                exec.sleep(Duration::from_millis(60)).await;
+                run.finish().await;
+                node.end(ProcessEnd::Stop).await;
+                node.start().await;
+                let from = usize::from(wait_for_moves(exec, node).await[0].dir == mount_point(1));
+                node.disks()[from].fail_reads("", exec.micros(0, 10_000_000));
+                assert_eq!(begin_move(exec, node, &place, &mount_point(1 - from)).await, Some(0));
+                assert_eq!(wait_for_moves(exec, node).await[0].dir, mount_point(1 - from));
+                run.check_partition((0, 0)).await;
+            });
+        });
+    }
+
+    #[test]
     fn a_move_survives_a_crash_at_every_step() {
         // Consecutive seeds are several operations apart, so that a few seeds span the whole move.
         Seeds::new(12, 3 * 4 * OPERATIONS).run(|seed| {

@@ -7,6 +7,8 @@
 //! | `backlog` | the life of the journal's files, and starts and stops with unsorted batches |
 //! | `copies` | sorting for readers |
 //! | `damaged_logs`, `damaged_journal` | damage to segments, and to the files of the journal |
+//! | `damaged_markers` | damage to the markers that end transactions |
+//! | `read_errors` | reads that fail for a while |
 //! | `missing_files`, `erasure` | files that vanish and return, and the requests of an operator |
 //! | `flushes` | what must be flushed before which step |
 //! | `passes` | the bytes and operations that readers and rebuilds cost |
@@ -18,6 +20,7 @@ mod copies;
 mod crashes;
 mod damaged_journal;
 mod damaged_logs;
+mod damaged_markers;
 mod erasure;
 mod flushes;
 mod machine;
@@ -25,6 +28,7 @@ mod missing_files;
 mod model;
 mod passes;
 mod quiet;
+mod read_errors;
 
 use super::disk::DiskFault;
 use futures_lite::future::or;

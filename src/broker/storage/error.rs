@@ -31,6 +31,11 @@ impl StorageError {
         matches!(self, StorageError::Io(error) if error.is_shortage())
     }
 
+    /// Whether a file couldn't be read. Its bytes may be intact.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, StorageError::Io(error) if crate::read_errors::is_unreadable(error))
+    }
+
     /// Whether the error means that durable data was damaged or lost.
     #[must_use]
     pub fn is_damage(&self) -> bool {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -12,21 +13,49 @@ const RESERVED_BYTES_MAX: usize = 64 << 20;
 /// A broker that starts or stops flushes the whole file system instead of more files than this.
 const SYNCS_MAX: usize = 16;
 
-/// A file with records that is absent or too short, as in an unfinished copy. Unlike a damaged sector, it may return.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A file with records that can't be had now. Unlike bytes that fail their checksum, they may return.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MissingFile {
     pub(crate) path: PathBuf,
-    /// The file's path if compaction wrote it. A checkpoint doesn't say which name a segment has.
-    pub(crate) compacted_path: Option<PathBuf>,
-    pub(crate) size_min: u64,
+    pub(crate) awaited: Awaited,
+}
+
+/// What ends the wait for a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// The file is absent or too short, as in an unfinished copy, and needs this size.
+    Size {
+        bytes_min: u64,
+        /// The file's path if compaction wrote it. A checkpoint doesn't say which name a segment has.
+        compacted_path: Option<PathBuf>,
+    },
+    /// A log's directory is absent. If it had a checkpoint, it needs that too, which names the other files.
+    Dir { has_checkpoint: bool },
+    /// A read of these positions has failed. Without positions, the file couldn't be opened.
+    Read(Range<u64>),
+    /// A whole journal is absent. Only a start can take it back, because this run has a head of the same name.
+    Restart,
+    /// The segment may have lost the marker of a transaction. Only the operator or another copy can end the wait.
+    Marker,
+}
+
+impl MissingFile {
+    pub(crate) fn short(path: PathBuf, bytes_min: u64) -> Self {
+        MissingFile { path, awaited: Awaited::Size { bytes_min, compacted_path: None } }
+    }
 }
 
 impl std::fmt::Display for MissingFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.path.display().fmt(f)?;
-        match self.compacted_path.as_deref().and_then(Path::file_name) {
-            Some(name) => write!(f, " (or {})", name.display()),
-            None => Ok(()),
+        match &self.awaited {
+            Awaited::Size { compacted_path: Some(other), .. } => {
+                write!(f, " (or {})", other.file_name().unwrap_or_default().display())
+            }
+            Awaited::Size { .. } | Awaited::Dir { .. } => Ok(()),
+            Awaited::Read(_) => write!(f, " (reads fail)"),
+            Awaited::Restart => write!(f, " (with all its files: stop the broker to put them back)"),
+            Awaited::Marker => write!(f, " (may lack the markers of transactions, which giving up aborts)"),
         }
     }
 }

@@ -11,6 +11,7 @@
 //! | `journal` | the journal in memory and in its files, and what a start finds of it |
 //! | `status` | the state of a log, and the record of who works on it |
 //! | `source` | the read-only view of a segment that all readers use |
+//! | `read_errors` | repeats failed reads, and tells a job which files it couldn't read |
 //! | `reserve` | space for the operations that free space |
 
 mod dirs;
@@ -19,6 +20,7 @@ mod error;
 mod files;
 mod journal;
 mod log;
+mod read_errors;
 mod reserve;
 mod source;
 mod status;
@@ -26,9 +28,10 @@ mod turns;
 
 pub use dirs::{DataDir, EveryDir, FoundLogs, FutureLog, GRACE, HANG_TIME, ShardStorage};
 pub use engine::{
-    AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, EraseProgress, Fetching, FlushTimes, LogContents,
-    LogOpening, LogOwner, LogReader, LogStorage, MissingFiles, OpenError, OpenRequest, OpenedLog,
-    RepairSource, SharedDisk, StorageConf, StorageEvent, StorageMemory, StorageSetup, Truncation,
+    AppendRoom, Appender, ClosingLogs, DAMAGED_EXTENSION, DamagedLog, Demand, EraseProgress, Fetching,
+    FlushTimes, LogContents, LogOpening, LogOwner, LogReader, LogStorage, MissingFiles, OpenError,
+    OpenRequest, OpenedLog, RepairSource, SharedDisk, StorageConf, StorageEvent, StorageMemory, StorageSetup,
+    Truncation,
 };
 pub use error::StorageError;
 pub use files::read_whole;

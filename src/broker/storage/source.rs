@@ -93,11 +93,15 @@ impl LazyFile {
 
     /// Opens the file, and creates it if necessary.
     pub(crate) async fn get_or_create(&self, files: &Files) -> Result<File, IoError> {
-        if let Some(file) = self.get(files).await? {
+        if let Some(file) = self.if_open() {
             return Ok(file);
         }
-        let file = files.create(&self.path).await?;
-        Ok(self.open.borrow_mut().insert(file).clone())
+        // Creating a file that merely can't be opened now would empty it.
+        let file = match files.open(&self.path).await {
+            Err(IoError::NotFound(_)) => files.create(&self.path).await?,
+            opened => opened?,
+        };
+        Ok(self.open.borrow_mut().get_or_insert(file).clone())
     }
 }
 
@@ -215,7 +219,7 @@ impl SegmentSource {
         self.journal_reads.take()
     }
 
-    pub(crate) fn journal(&self) -> &Journal {
+    pub(crate) fn journal(&self) -> &Rc<Journal> {
         &self.journal
     }
 

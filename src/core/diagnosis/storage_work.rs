@@ -58,7 +58,7 @@ impl StorageWork {
     }
 
     pub(crate) fn finding(&self, id: i32) -> Option<Finding> {
-        let problem = format!("Files are missing or too short on broker {id}: {}.", names(&self.files));
+        let problem = format!("Files are missing or unreadable on broker {id}: {}.", names(&self.files));
         let effect = format!(
             "Only these files have {}. {} The records are lost unless the files return.",
             names(&self.losses),
@@ -69,7 +69,7 @@ impl StorageWork {
             }
         );
         let advice = format!(
-            "Put the files back, or let their copy finish. The broker needs no restart. If they are gone for good, \
+            "Put the files back, let their copy finish, or mend their disk. The broker keeps trying. If they are gone for good, \
              `ringlog cluster give-up {id}` says what that costs, and asks before it gives up the records."
         );
         (self.logs > 0).then(|| Kind::FilesMissing.error(problem, effect, advice))

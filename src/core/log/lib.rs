@@ -10,6 +10,7 @@ pub mod epochs;
 pub mod history;
 pub mod journal;
 pub mod layout;
+pub mod lost_markers;
 pub mod plan;
 pub mod producers;
 pub mod retention;

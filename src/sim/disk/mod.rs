@@ -41,6 +41,8 @@ struct Shared {
     /// How much longer than usual a read and a flush take.
     read_delay: Cell<Duration>,
     flush_delay: Cell<Duration>,
+    /// Until this time, the reads of the files whose paths contain the text fail.
+    failing_reads: Cell<(Duration, &'static str)>,
     /// Notified when an operation begins to hang.
     hang: Notify,
     is_hanging: Cell<bool>,
@@ -87,6 +89,7 @@ impl Disk {
             fault: Cell::new(None),
             read_delay: Cell::default(),
             flush_delay: Cell::default(),
+            failing_reads: Cell::default(),
             hang: Notify::default(),
             is_hanging: Cell::new(false),
             read_bytes: Cell::new(0),
@@ -164,6 +167,11 @@ impl Disk {
         let inode = self.inode(path).expect("the file exists");
         let blocks = range.start / BLOCK_BYTES as u64..range.end.div_ceil(BLOCK_BYTES as u64);
         self.0.state.borrow_mut().unreadable.extend(blocks.map(|block| (inode, block)));
+    }
+
+    /// Lets reads fail with EIO for a while, in the files whose paths contain `part`. Writes work, and no byte changes.
+    pub fn fail_reads(&self, part: &'static str, time: Duration) {
+        self.0.failing_reads.set((self.0.exec.now() + time, part));
     }
 
     /// The partitions that have a directory on the disk.
@@ -381,7 +389,10 @@ impl OpenFile for DiskFile {
         let data = state.inodes.get(&self.inode).map_or(&[][..], |inode| &inode.data);
         let from = index(position).min(data.len());
         let blocks = (from / BLOCK_BYTES) as u64..(from + len).min(data.len()).div_ceil(BLOCK_BYTES) as u64;
-        if state.unreadable.range((self.inode, blocks.start)..(self.inode, blocks.end)).next().is_some() {
+        let (failing_until, part) = self.disk.0.failing_reads.get();
+        if (exec.now() < failing_until && self.path.to_string_lossy().contains(part))
+            || state.unreadable.range((self.inode, blocks.start)..(self.inode, blocks.end)).next().is_some()
+        {
             return Err(IoError::Failed { operation: "read", path: self.path.to_path_buf(), code: EIO });
         }
         let bytes = &data[from..(from + len).min(data.len())];

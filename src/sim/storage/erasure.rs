@@ -78,6 +78,27 @@ fn no_file_has_deleted_records_when_a_request_is_done() {
 }
 
 #[test]
+fn a_deleted_topic_is_erased_without_a_request_although_the_load_goes_on() {
+    Machine::run(1, async |machine| {
+        machine.start().await;
+        for _ in 0..20 {
+            let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[SECRET; 2_000]));
+            machine.append_batch(key(0), 0, batch);
+            machine.append_durably(key(2), 30_000).await;
+        }
+        assert!(machine.storage(key(0)).forget_topic(key(0).topic).is_empty());
+        machine.close_log(key(0)).await;
+        machine.storage(key(0)).delete(key(0)).await;
+        let until = machine.exec.now() + 20 * PATIENCE;
+        while !machine.disk.files_with(&[SECRET; SECTOR_BYTES]).is_empty() {
+            assert!(machine.exec.now() < until, "{:?}", machine.disk.files_with(&[SECRET; SECTOR_BYTES]));
+            machine.append_durably(key(2), 1_000).await;
+            machine.exec.sleep(MOMENT).await;
+        }
+    });
+}
+
+#[test]
 fn a_restart_knows_that_a_reused_file_has_old_records_after_its_entries() {
     let run = async |machine: &Machine| {
         machine.start().await;
@@ -179,18 +200,24 @@ fn records_are_erased_although_their_log_has_lost_track_of_them() {
 
 #[test]
 fn a_segment_that_returns_after_it_was_given_up_is_named() {
-    Machine::run(1, async |machine| {
-        machine.write_and_stop().await;
-        let path = &machine.files(".seg")[0];
-        let content = machine.take_away(path).await;
-        machine.start_alone().await;
-        assert!(machine.give_up());
-        machine.exec.sleep(PATIENCE).await;
-        machine.overwrite(path, 0, &content).await;
-        while !machine.erase() {
-            machine.exec.sleep(MOMENT).await;
-        }
-        let kept = machine.storage(key(0)).erase_progress().unwrap().kept;
-        assert_eq!(kept, [format!("{} (until a restart)", path.display())]);
-    });
+    for restarts in [false, true] {
+        Machine::run(1, async |machine| {
+            machine.write_and_stop().await;
+            let path = &machine.files(".seg")[0];
+            let content = machine.take_away(path).await;
+            machine.start_alone().await;
+            assert!(machine.give_up());
+            machine.exec.sleep(PATIENCE).await;
+            if restarts {
+                machine.stop().await;
+                machine.start_alone().await;
+            }
+            machine.overwrite(path, 0, &content).await;
+            while !machine.erase() {
+                machine.exec.sleep(MOMENT).await;
+            }
+            let kept = machine.storage(key(0)).erase_progress().unwrap().kept;
+            assert_eq!(kept, [format!("{} (until a restart)", path.display())]);
+        });
+    }
 }

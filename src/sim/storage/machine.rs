@@ -329,8 +329,12 @@ impl Machine {
 
     pub(super) fn append_batch(&self, key: TopicPartition, gap: u64, batch: BatchBuilder) {
         let (end, epoch) = self.look(key, |log| (log.end, LeaderEpoch(log.epoch)));
-        let (storage, batch) = (self.storage(key), batch.build_at(end + gap.cast_signed(), epoch));
-        let meta = BatchMeta::read(&batch).unwrap();
+        self.append_bytes(key, batch.build_at(end + gap.cast_signed(), epoch));
+    }
+
+    /// Appends a batch that has its offset and its leader epoch.
+    pub(super) fn append_bytes(&self, key: TopicPartition, batch: Bytes) {
+        let (storage, meta) = (self.storage(key), BatchMeta::read(&batch).unwrap());
         storage.appender(key).unwrap().append_copy(&batch, &meta, self.wall_ms());
         storage.commit();
         self.change(key, |log| log.push(meta, batch));

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 impl Machine {
     /// Opens the logs that are closed, except those that wait.
-    async fn try_to_open(&self) {
+    pub(super) async fn try_to_open(&self) {
         for key in keys().into_iter().filter(|key| self.storage(*key).reader(*key).is_none()) {
             match self.storage(key).open(self.request(key, LogOpening::Recover)).await {
                 Ok(opened) => self.change(key, |log| {
@@ -31,7 +31,7 @@ impl Machine {
         self.exec.sleep(2 * PATIENCE).await;
     }
 
-    fn waits_for(&self, path: &Path) -> bool {
+    pub(super) fn waits_for(&self, path: &Path) -> bool {
         let name = path.file_name().unwrap().to_str().unwrap();
         keys().into_iter().flat_map(|key| self.storage(key).missing_files().files).any(|it| it.contains(name))
     }
@@ -43,7 +43,7 @@ impl Machine {
         content
     }
 
-    async fn assert_whole(&self) {
+    pub(super) async fn assert_whole(&self) {
         for key in keys() {
             assert_eq!((self.check_batches(key).await, self.lost(key)), (0, Vec::new()));
             assert!(self.storage(key).missing_files().logs.is_empty());
@@ -275,6 +275,66 @@ fn a_file_is_waited_for_although_the_head_knows_none_of_its_entries() {
         machine.assert_whole().await;
     };
     Seeds::new(8, 200).run(|seed| Machine::run(seed, run));
+}
+
+#[test]
+fn a_new_file_is_waited_for_although_its_index_is_gone_too() {
+    let run = async |machine: &Machine| {
+        machine.start_without_sorting().await;
+        let indexes = machine.indexes(true).len() + 1 + machine.exec.below(2) as usize;
+        while machine.indexes(true).len() < indexes {
+            machine.append_durably(key(0), 10_000).await;
+        }
+        machine.exec.sleep(MOMENT / 20).await;
+        machine.crash(false);
+        let index = machine.indexes(true).pop().unwrap();
+        machine.take_away(&index).await;
+        let path = &index.with_extension("data");
+        let content = machine.take_away(path).await;
+        machine.start_alone().await;
+        assert!(machine.waits_for(path));
+        return_file(machine, path, &content, None).await;
+    };
+    Seeds::new(6, 200).run(|seed| Machine::run(seed, run));
+}
+
+#[test]
+fn a_whole_journal_is_waited_for_and_taken_back_by_a_start() {
+    let run = async |machine: &Machine, awaited: &str| {
+        if machine.exec.chance(50) {
+            machine.write_and_stop().await;
+        }
+        machine.start_without_sorting().await;
+        machine.append_to_all(3 + machine.exec.below(20) as usize).await;
+        machine.crash(false);
+        let mut taken = Vec::new();
+        for path in machine.files("") {
+            if ["journal-0", awaited].iter().any(|it| path.to_string_lossy().contains(it)) {
+                taken.push((machine.take_away(&path).await, path));
+            }
+        }
+        for _ in 0..=machine.exec.below(2) {
+            machine.start_alone().await;
+            assert!(machine.waits_for(Path::new(awaited)));
+            machine.stop().await;
+        }
+        for (content, path) in &taken {
+            machine.overwrite(path, 0, content).await;
+        }
+        for _ in 0..2 {
+            machine.start_alone().await;
+            for key in keys() {
+                assert_eq!(machine.check_batches(key).await, 0);
+                // Without a manifest, nothing says which journal was awaited. So the logs report a possible loss.
+                assert!(machine.lost(key).is_empty() || awaited == "manifest");
+            }
+            machine.append_to_all(3).await;
+            machine.crash(true);
+        }
+    };
+    Seeds::new(8, 200).run(|seed| {
+        Machine::run(seed, async |machine| run(machine, ["journal-0", "manifest"][seed as usize % 2]).await)
+    });
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ringlog_storage::{
     Demand, Fetching, LogContents, LogOwner, LogStatus, RepairSource, StorageEvent, Supplied, Truncation,
     Wanted,
 };
-use ringlog_wire::batch::BatchMeta;
+use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::cell::{Cell, Ref, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
@@ -38,6 +38,11 @@ pub(super) struct ExpectedLog {
 impl ExpectedLog {
     pub(super) fn push(&mut self, meta: BatchMeta, batch: Bytes) {
         self.epochs.assign(meta.leader_epoch, meta.base_offset);
+        match EndMarker::read(&batch) {
+            Some(marker) => self.producers.apply_marker(&meta, marker, meta.base_offset, 0),
+            None if meta.is_transactional() => self.producers.apply(&meta, meta.base_offset, 0),
+            None => {}
+        }
         self.end = meta.last_offset() + 1;
         self.batches.push((meta, batch));
     }
@@ -93,7 +98,7 @@ impl ExpectedLog {
         assert!(ends.contains(&end), "the log ends at {end}, not in {ends:?}; {truncation:?}");
         self.cut(end);
         (self.start, self.durable_start) = (start, start);
-        self.epochs = state.epochs.clone();
+        (self.epochs, self.producers) = (state.epochs.clone(), state.producers.clone());
         let is_kept = |meta: &BatchMeta| !lost.iter().any(|offsets| offsets.contains(&meta.base_offset));
         for (meta, _) in self.batches_from(start).iter().filter(|(meta, _)| is_kept(meta)) {
             assert_eq!(state.epochs.epoch_at(meta.base_offset), Some(meta.leader_epoch), "{meta:?}");

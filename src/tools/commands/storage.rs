@@ -201,7 +201,6 @@ fn losses(work: &StorageWork) -> Vec<String> {
         lines
             .push(format!("any number of records of {logs}, whose last offsets may be given to new records"));
     }
-    lines.push("any transaction markers among them: an aborted transaction may then count as committed, or stay open \
-         (see `ringlog txn hanging`)".to_owned());
+    lines.push("any transaction whose outcome only these files have, which is aborted".to_owned());
     [lines, work.losses.clone()].concat()
 }

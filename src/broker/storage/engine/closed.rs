@@ -1,7 +1,7 @@
 //! Frees the journal from the logs that aren't open: finds out what they have there, and sorts them when they were set
 //! aside or hold up a round.
 
-use super::closed_logs::LogDir;
+use super::closed_logs::{LogDir, is_spare_copy};
 use super::shared::Engine;
 use crate::StorageError;
 use crate::log::{DetachedLog, LogPlace, SortJob};
@@ -52,6 +52,10 @@ pub(super) async fn step(
             engine.note_sorting_shortage(dir.0, &error).await;
             ClosedWork::Failed
         }
+        Err(error) if error.is_unreadable() && !is_spare_copy(&dir) => {
+            engine.closed.postpone(&dir, engine.world.mono());
+            ClosedWork::Failed
+        }
         Err(error) if !dir.1.is_empty() => {
             tracing::warn!(%error, "a log that was set aside can't take its batches from the journal");
             forget(engine, &dir);
@@ -73,17 +77,25 @@ pub(super) async fn advance(
 ) -> Result<bool, StorageError> {
     let attempt = async {
         let was_unknown = engine.closed.is_unknown(dir);
-        let Some(log) = examine(engine, dir, dir.1.is_empty() || is_quick_to_search(engine)).await? else {
+        let (may_search, is_spare) = (dir.1.is_empty() || is_quick_to_search(engine), is_spare_copy(dir));
+        let Some(log) = examine(engine, dir, may_search, is_spare).await? else {
             if !dir.1.is_empty() {
                 forget(engine, dir);
             }
             return Ok(false);
         };
         if was_unknown || !log.holds().is_empty() {
-            return sort_uncovered(engine, dir, &log).await.map(|()| true);
+            return sort_uncovered(engine, dir, &log, is_spare).await.map(|()| true);
         }
         if let Some(mut job) = log.begin_sort(JOB_BYTES, status.claim(Work::Sort)) {
+            if is_spare {
+                job.skip_unreadable();
+            }
+            let watch = engine.journal.read_errors.watch();
             write(&mut job).await?;
+            if !job.is_complete() {
+                watch.check(&|_| !is_spare)?;
+            }
             job.flush(&engine.journal.files).await?;
             if dir.1.is_empty() {
                 job.keep_damaged_spans();
@@ -116,6 +128,7 @@ pub(super) async fn examine(
     engine: &Engine,
     dir: &LogDir,
     may_search: bool,
+    skips_unreadable: bool,
 ) -> Result<Option<Rc<DetachedLog>>, StorageError> {
     if let Some(detached) = engine.closed.examined(dir) {
         return Ok(detached);
@@ -129,7 +142,7 @@ pub(super) async fn examine(
         was_clean: false,
         now_ms: engine.world.wall_ms(),
     };
-    let detached = match DetachedLog::find(&engine.journal, place, may_search).await {
+    let detached = match DetachedLog::find(&engine.journal, place, may_search, skips_unreadable).await {
         Ok(None) => return Ok(None),
         Err(StorageError::Io(IoError::NotFound(_))) => None,
         found => found?.map(Rc::new),
@@ -143,8 +156,9 @@ pub(super) async fn sort_uncovered(
     engine: &Engine,
     dir: &LogDir,
     log: &DetachedLog,
+    skips_unreadable: bool,
 ) -> Result<(), StorageError> {
-    log.sort_uncovered().await?;
+    log.sort_uncovered(skips_unreadable).await?;
     engine.closed.note_covered(dir);
     Ok(())
 }

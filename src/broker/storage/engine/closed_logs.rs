@@ -23,6 +23,14 @@ const LIST_AGE_MAX: Duration = Duration::from_secs(1);
 /// The directory of a log: its partition, and the reason for which it was set aside, or none.
 pub(super) type LogDir = (TopicPartition, String);
 
+/// The reason for which a log is set aside when another replica has all its records. Later logs add a number.
+pub const DAMAGED_EXTENSION: &str = "damaged";
+
+/// Whether another replica is known to have what a directory has, so that its read errors needn't be waited for.
+pub(super) fn is_spare_copy((_, reason): &LogDir) -> bool {
+    reason.starts_with(DAMAGED_EXTENSION)
+}
+
 /// The directory that a partition's replica uses.
 pub(super) fn own_dir(key: TopicPartition) -> LogDir {
     (key, String::new())
@@ -44,6 +52,8 @@ struct ClosedLog {
     /// The log is to be sorted, or is sorted as far as its damage allows.
     is_wanted: bool,
     is_sorted: bool,
+    /// After a read error, the log is left alone until this time.
+    retry_at: Duration,
     /// Whoever opens, sorts, repairs or removes the log has a claim.
     status: LogStatus,
 }
@@ -52,6 +62,7 @@ fn has_work(log: &ClosedLog, now: Duration) -> bool {
     let is_free = log.status.is_idle() && log.closed_at.is_none_or(|at| now >= at + CLOSED_PAUSE);
     let has_uncovered = log.detached.as_ref().is_some_and(|it| !it.holds().is_empty());
     is_free
+        && now >= log.retry_at
         && (log.is_unknown || has_uncovered || (log.is_wanted && !log.is_sorted && log.detached.is_some()))
 }
 
@@ -218,6 +229,12 @@ impl ClosedLogs {
     pub(super) fn note_examined(&self, dir: &LogDir, found: Option<Rc<DetachedLog>>) {
         if let Some(it) = self.get_mut(dir).as_deref_mut() {
             (it.detached, it.is_unknown) = (found, false);
+        }
+    }
+
+    pub(super) fn postpone(&self, dir: &LogDir, now: Duration) {
+        if let Some(mut it) = self.get_mut(dir) {
+            it.retry_at = now + CLOSED_PAUSE;
         }
     }
 

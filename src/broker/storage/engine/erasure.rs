@@ -193,7 +193,21 @@ impl<'a> Eraser<'a> {
         kept.extend(
             engine.late_segments().await?.iter().map(|it| format!("{} (until a restart)", it.display())),
         );
+        kept.extend(self.losses_with_bytes().await?);
         Ok(EraseProgress { request, is_done, bytes_left, kept })
+    }
+
+    /// The files that keep the bytes of lost records. Only the operator deletes them.
+    async fn losses_with_bytes(&self) -> Result<Vec<String>, IoError> {
+        let (engine, mut paths) = (self.engine, Vec::new());
+        for key in engine.logs.keys_where(&|log| !log.lost().is_empty()) {
+            for path in engine.logs.get(key).map(|log| log.loss_files()).unwrap_or_default() {
+                if size_at(engine.files(), &path).await? > 0 {
+                    paths.push(path.display().to_string());
+                }
+            }
+        }
+        Ok(paths)
     }
 
     /// Requests the work that is left. Returns the old bytes in the files that wait for entries.

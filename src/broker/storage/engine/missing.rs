@@ -1,5 +1,5 @@
-//! Waits for missing files whose records no other copy has (`docs/adr/0014-damage.md`). A wait ends when a file returns,
-//! when another copy has the records after all, or when the operator gives the records up.
+//! Waits for missing or unreadable files whose records no other copy has (`docs/adr/0014-damage.md`). A wait ends when a
+//! file returns, when another copy has the records after all, or when the operator gives the records up.
 //!
 //! Nothing here is durable. A restart finds the same files missing, and has forgotten every consent.
 
@@ -7,13 +7,14 @@ use super::LogStorage;
 use super::owner::{RepairSource, StorageEvent};
 use super::shared::Engine;
 use crate::StorageError;
-use crate::files::{MissingFile, size_at};
+use crate::files::{Awaited, MissingFile, size_at};
 use crate::journal::replay_again;
 use crate::log::{Loss, RepairJob, Supplied};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
+use ringlog_log::segment::SegmentName;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -26,8 +27,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The most files that are remembered as named in the log.
 const NAMED_MAX: usize = 1024;
 
-/// An awaited directory counts as this size, plus the size of its checkpoint.
-const EMPTY_DIR_SIZE: u64 = 1;
+/// A failed read is repeated after a quarter of the time that it was waited for, up to this limit. A disk may need
+/// seconds for each attempt.
+const READ_PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// A log, and the file of its waiting segment. Without a segment, the log is closed.
 type Waiter = (TopicPartition, Option<PathBuf>);
@@ -35,6 +37,17 @@ type Waiter = (TopicPartition, Option<PathBuf>);
 struct Wait {
     job: Option<RepairJob>,
     loss: Loss,
+    began: Duration,
+    next_read: Cell<Duration>,
+}
+
+/// What the operator has given up of one log.
+#[derive(Default)]
+struct Consent {
+    files: SortedSet<PathBuf>,
+    offsets: Vec<Range<Offset>>,
+    /// The operator was told that nobody knows which records are lost.
+    has_any_offsets: bool,
 }
 
 /// The logs of a shard that wait for files.
@@ -43,8 +56,8 @@ pub(super) struct Waits {
     waits: RefCell<SortedMap<Waiter, Rc<Wait>>>,
     /// Each new wait changes the token, so that a consent covers nothing that the operator hasn't seen.
     token: Cell<u64>,
-    /// The files that the operator has given up for each log, until the log is repaired.
-    given_up: RefCell<SortedMap<TopicPartition, SortedSet<PathBuf>>>,
+    /// What the operator has given up of each log, until the log is repaired.
+    given_up: RefCell<SortedMap<TopicPartition, Consent>>,
     /// The files that the start couldn't read, and the same for the logs that were replayed again since.
     unreplayed: RefCell<Vec<MissingFile>>,
     still_unreplayed: RefCell<SortedMap<TopicPartition, Vec<MissingFile>>>,
@@ -77,7 +90,24 @@ impl Waits {
 
     pub(super) fn is_given_up(&self, key: TopicPartition, files: &[MissingFile]) -> bool {
         let given_up = self.given_up.borrow();
-        files.iter().all(|file| given_up.get(&key).is_some_and(|paths| paths.contains(&file.path)))
+        let has = |it: &Consent, file: &MissingFile| {
+            it.files.contains(&file.path) || (it.has_any_offsets && file.awaited == Awaited::Marker)
+        };
+        files.iter().all(|file| given_up.get(&key).is_some_and(|it| has(it, file)))
+    }
+
+    /// Whether the operator has seen all of a loss. A failing disk may have lost more of a file since.
+    pub(super) fn is_accepted(&self, key: TopicPartition, loss: &Loss) -> bool {
+        let is_shown = |it: &Consent, lost: &Range<Offset>| {
+            it.has_any_offsets
+                || it.offsets.iter().any(|shown| shown.start <= lost.start && lost.end <= shown.end)
+        };
+        self.is_given_up(key, &loss.files)
+            && self
+                .given_up
+                .borrow()
+                .get(&key)
+                .is_some_and(|it| loss.offsets.iter().all(|lost| is_shown(it, lost)))
     }
 
     /// Whether a file still has to be named in the log. Thousands of logs may miss the same file of the journal.
@@ -123,22 +153,21 @@ impl LogStorage {
         let waits = &self.engine.waits;
         if token == waits.token.get() {
             for ((key, _), wait) in waits.waits.borrow().iter() {
-                let paths = wait.loss.files.iter().map(|file| file.path.clone());
-                waits.given_up.borrow_mut().entry(*key).or_default().extend(paths);
+                let (mut given_up, Loss { files, offsets, .. }) = (waits.given_up.borrow_mut(), &wait.loss);
+                let consent = given_up.entry(*key).or_default();
+                consent.files.extend(files.iter().map(|file| file.path.clone()));
+                consent.offsets.extend_from_slice(offsets);
+                consent.has_any_offsets |= offsets.is_empty();
             }
         }
     }
 }
 
 impl Engine {
-    /// A log's directory as an awaited file. It is back when it has the checkpoint, which names the other files.
+    /// A log's directory as an awaited file.
     pub(super) fn missing_dir(&self, key: TopicPartition) -> MissingFile {
-        let checkpoint_bytes_min = u64::from(self.journal.receipts.of(key).is_some());
-        MissingFile {
-            path: self.dir_of(key),
-            compacted_path: None,
-            size_min: EMPTY_DIR_SIZE + checkpoint_bytes_min,
-        }
+        let has_checkpoint = self.journal.receipts.of(key).is_some();
+        MissingFile { path: self.dir_of(key), awaited: Awaited::Dir { has_checkpoint } }
     }
 
     /// The segment files that have returned after their logs have gone on without them. The next start removes them.
@@ -147,7 +176,20 @@ impl Engine {
             let key = path.parent()?.file_name()?.to_str()?.parse().ok()?;
             Some(!self.logs.get(key)?.has_segment_at(path))
         };
-        let (named, mut late) = (self.waits.named.borrow().clone(), Vec::new());
+        let (mut named, mut late) = (self.waits.named.borrow().clone(), Vec::new());
+        // The names that were logged are limited, and lack those of compacted segments.
+        for key in self.logs.keys_where(&|log| !log.lost().is_empty()) {
+            let names = match self.files().list(&self.dir_of(key)).await {
+                Err(IoError::NotFound(_)) => continue,
+                names => names?,
+            };
+            if self.logs.with(key, |log| log.status().is_idle() && !log.may_have_obsolete_files())
+                == Some(true)
+            {
+                let segments = names.iter().filter(|name| SegmentName::parse(name).is_some());
+                named.extend(segments.map(|name| self.dir_of(key).join(name)));
+            }
+        }
         for path in named {
             if is_unused(&path) == Some(true) && size_at(self.files(), &path).await? > 0 {
                 late.push(path);
@@ -156,25 +198,14 @@ impl Engine {
         Ok(late)
     }
 
-    async fn size_of_awaited(&self, key: TopicPartition, path: &Path) -> Result<u64, IoError> {
-        let files = self.files();
-        if path != self.dir_of(key) {
-            return size_at(files, path).await;
-        }
-        match files.list(path).await {
-            Ok(_) => Ok(EMPTY_DIR_SIZE + size_at(files, &path.join(CHECKPOINT_FILE_NAME)).await?),
-            Err(IoError::NotFound(_)) => Ok(0),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Lets the segment of a job wait for files. Without a job, the whole log waits.
     pub(super) fn wait_for_files(&self, key: TopicPartition, job: Option<RepairJob>, loss: Loss) {
         let (partition, file, offsets) = (self.name_of(key), &loss.files[0], &loss.offsets);
         let what = "a log waits for a missing file, because no other replica has its records";
         tracing::error!(%partition, %file, ?offsets, "{what}");
         let waiter = (key, job.as_ref().map(|job| job.path().to_owned()));
-        self.waits.waits.borrow_mut().insert(waiter, Rc::new(Wait { job, loss }));
+        let wait = Wait { job, loss, began: self.world.mono(), next_read: Cell::default() };
+        self.waits.waits.borrow_mut().insert(waiter, Rc::new(wait));
         self.waits.token.set(u64::from_le_bytes(self.world.secret().as_chunks().0[0]));
         self.waits.added.notify();
     }
@@ -187,21 +218,25 @@ pub(super) struct FileWatcher {
     /// The sizes of the missing files in this pass, and in the pass before.
     sizes: SortedMap<PathBuf, u64>,
     sizes_before: SortedMap<PathBuf, u64>,
+    /// The outcomes of the reads in this pass, by file and position. Thousands of logs may wait for the same read.
+    reads: SortedMap<(PathBuf, u64), bool>,
 }
 
 impl FileWatcher {
     pub(super) async fn watch_task(engine: Rc<Engine>, copies: Rc<dyn RepairSource>) {
-        let (sizes, sizes_before) = Default::default();
+        let (sizes, sizes_before, reads) = Default::default();
         let (mut watcher, it) =
-            (FileWatcher { engine: engine.clone(), copies, sizes, sizes_before }, &engine.waits);
+            (FileWatcher { engine: engine.clone(), copies, sizes, sizes_before, reads }, &engine.waits);
         loop {
             it.added.until(|| !it.waits.borrow().is_empty() || !it.given_up.borrow().is_empty()).await;
             engine.world.sleep(INTERVAL).await;
             if engine.life.is_stopping() || engine.life.has_failed() {
                 return;
             }
-            // Any other error is a shortage, and the next pass tries again.
-            if let Err(error @ StorageError::Io(IoError::Failed { .. })) = watcher.pass().await {
+            // After a shortage or a read error, the next pass tries again.
+            if let Err(error @ StorageError::Io(IoError::Failed { .. })) = watcher.pass().await
+                && !error.is_unreadable()
+            {
                 engine.fail_log_dir(&error);
             }
             let is_damaged =
@@ -212,44 +247,83 @@ impl FileWatcher {
 
     async fn pass(&mut self) -> Result<(), StorageError> {
         self.sizes_before = std::mem::take(&mut self.sizes);
+        self.reads = SortedMap::new();
         let (engine, mut closed) = (self.engine.clone(), SortedSet::new());
         let waits = engine.waits.waits.borrow().clone();
         for (waiter, wait) in waits {
             let key = waiter.0;
-            let is_given_up = engine.waits.is_given_up(key, &wait.loss.files);
+            let is_given_up = engine.waits.is_accepted(key, &wait.loss);
             if is_given_up {
                 tracing::warn!(partition = %engine.name_of(key), "the operator has given up the records of missing files");
             }
-            let is_over = is_given_up || self.has_any_returned(key, &wait.loss.files).await?;
+            let has_returned = !is_given_up && self.has_any_returned(&wait).await?;
+            let is_over = is_given_up || has_returned;
             match &wait.job {
+                None if is_over && wait.loss.needs_replay => _ = closed.insert(key),
+                Some(_) if has_returned && wait.loss.needs_replay => _ = closed.insert(key),
                 Some(job) if is_over || self.is_needless(key, job, &wait.loss).await => {
                     engine.waits.waits.borrow_mut().remove(&waiter);
                     engine.repairs.schedule(key);
                 }
-                None if is_over => _ = closed.insert(key),
+                None if is_over => {
+                    engine.waits.waits.borrow_mut().remove(&waiter);
+                    engine.journal.searches.invalidate();
+                    engine.report(StorageEvent::MayOpen(key));
+                }
                 _ => {}
             }
         }
         if closed.is_empty() { Ok(()) } else { self.reopen(&closed).await }
     }
 
-    /// A file counts only when it has stopped growing, because the size of a chain's last file isn't known exactly.
-    async fn has_any_returned(
-        &mut self,
-        key: TopicPartition,
-        files: &[MissingFile],
-    ) -> Result<bool, IoError> {
-        let mut has_returned = false;
-        for file in files {
-            for path in [&file.path].into_iter().chain(&file.compacted_path) {
-                if !self.sizes.contains_key(path) {
-                    self.sizes.insert(path.clone(), self.engine.size_of_awaited(key, path).await?);
+    async fn has_any_returned(&mut self, wait: &Wait) -> Result<bool, IoError> {
+        let (now, mut has_returned) = (self.engine.world.mono(), false);
+        let may_read = now >= wait.next_read.get();
+        if may_read {
+            wait.next_read.set(now + ((now - wait.began) / 4).min(READ_PAUSE_MAX));
+        }
+        for MissingFile { path, awaited } in &wait.loss.files {
+            match awaited {
+                Awaited::Size { bytes_min, compacted_path } => {
+                    for path in [path].into_iter().chain(compacted_path) {
+                        has_returned |= self.has_size(path, *bytes_min).await?;
+                    }
                 }
-                let size = self.sizes[path];
-                has_returned |= size >= file.size_min && self.sizes_before.get(path) == Some(&size);
+                Awaited::Dir { has_checkpoint } => match self.engine.files().list(path).await {
+                    Err(IoError::NotFound(_)) => {}
+                    Err(error) => return Err(error),
+                    Ok(_) => {
+                        has_returned |= self
+                            .has_size(&path.join(CHECKPOINT_FILE_NAME), u64::from(*has_checkpoint))
+                            .await?
+                    }
+                },
+                Awaited::Read(positions) if may_read && self.is_readable(path, positions).await => {
+                    wait.job.iter().for_each(|job| job.reopen(path));
+                    has_returned = true;
+                }
+                Awaited::Read(_) | Awaited::Restart | Awaited::Marker => {}
             }
         }
         Ok(has_returned)
+    }
+
+    /// A file counts only when it has stopped growing, because the size of a chain's last file isn't known exactly.
+    async fn has_size(&mut self, path: &Path, bytes_min: u64) -> Result<bool, IoError> {
+        if !self.sizes.contains_key(path) {
+            self.sizes.insert(path.to_owned(), size_at(self.engine.files(), path).await?);
+        }
+        let size = self.sizes[path];
+        Ok(size >= bytes_min && self.sizes_before.get(path) == Some(&size))
+    }
+
+    async fn is_readable(&mut self, path: &Path, positions: &Range<u64>) -> bool {
+        let read = (path.to_owned(), positions.start);
+        if !self.reads.contains_key(&read) {
+            let is_readable = self.engine.journal.read_errors.is_readable(path, positions.clone()).await;
+            self.reads.insert(read.clone(), is_readable);
+        }
+        self.reads[&read]
     }
 
     /// Whether the records were deleted meanwhile, or another copy has them by now.
@@ -273,7 +347,9 @@ impl FileWatcher {
         let (mut logs, missing) = replay_again(&engine.journal, keys).await?;
         engine.journal.searches.invalidate();
         for &key in keys {
-            if engine.waits.waits.borrow_mut().remove(&(key, None)).is_some() {
+            if engine.waits.has_log(key) {
+                engine.waits.waits.borrow_mut().retain(|waiter, _| waiter.0 != key);
+                engine.repairs.cancel(key);
                 engine.waits.still_unreplayed.borrow_mut().insert(key, missing.clone());
                 engine.closed.note_replayed_again(key, logs.remove(&key));
                 engine.report(StorageEvent::MayOpen(key));

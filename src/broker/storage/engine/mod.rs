@@ -12,7 +12,7 @@
 //! | `disk` | the shares of the disk |
 //! | `shortage` | what happens when space runs out |
 //! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
-//! | `scrubber`, `repair`, `reindex`, `missing` | find and repair damage, and wait for missing files |
+//! | `scrubber`, `repair`, `reindex`, `missing` | find and repair damage, and wait for missing or unreadable files |
 //! | `hang`, `moves` | with several directories: a disk that hangs, and this engine's steps in a move |
 //! | `erasure` | erases deleted records at once, on request |
 
@@ -47,6 +47,7 @@ mod sorter;
 mod truncation;
 
 pub use access::{AppendRoom, Appender, LogReader, StorageMemory};
+pub use closed_logs::DAMAGED_EXTENSION;
 pub use disk::SharedDisk;
 pub use erasure::EraseProgress;
 pub use missing::MissingFiles;

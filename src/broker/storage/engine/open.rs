@@ -1,13 +1,14 @@
 //! Opens, closes and removes logs.
 
-use super::closed_logs::{LogDir, own_dir};
+use super::closed_logs::{LogDir, is_spare_copy, own_dir};
 use super::shared::Engine;
 use super::{LogStorage, closed};
 use crate::StorageError;
-use crate::files::remove_dir_if_exists;
-use crate::journal::{LOST_FILE_NAME, UNFINISHED_EXTENSION};
+use crate::files::{MissingFile, remove_dir_if_exists};
+use crate::journal::{LOST_FILE_NAME, UNFINISHED_EXTENSION, may_concern};
 use crate::log::{
-    LogConf, LogPlace, Loss, NotRecovered, OpenLog, PartitionLog, RecoveredLog, SortJob, create_log_dirs,
+    DetachedLog, LogConf, LogPlace, Loss, NotRecovered, OpenLog, PartitionLog, RecoveredLog, SortJob,
+    create_log_dirs,
 };
 use crate::status::{Claim, LogState, LogStatus, Work};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
@@ -57,7 +58,7 @@ pub struct OpenedLog {
 /// Why a log isn't open.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OpenError {
-    /// A segment is being repaired, or a file is missing. `StorageEvent::MayOpen` follows.
+    /// A segment is being repaired, or a file is missing or unreadable. `StorageEvent::MayOpen` follows.
     Repairing,
     /// Space or file descriptors ran out. `StorageEvent::MayOpen` follows.
     Shortage,
@@ -198,14 +199,13 @@ impl LogStorage {
                     engine.repairs.add_unopened(key, Some(job), status);
                     Err(OpenError::Repairing)
                 }
-                NotRecovered::AwaitsFiles | NotRecovered::AwaitsDir => {
-                    let is_dir = matches!(error, NotRecovered::AwaitsDir);
-                    let files =
-                        if is_dir { vec![engine.missing_dir(key)] } else { engine.waits.unreplayed(key) };
-                    engine.repairs.add_unopened(key, None, status);
-                    engine.wait_for_files(key, None, Loss { files, offsets: Vec::new() });
-                    Err(OpenError::Repairing)
+                NotRecovered::AwaitsFiles => {
+                    Err(self.stay_closed(key, status, engine.waits.unreplayed(key), true))
                 }
+                NotRecovered::AwaitsDir => {
+                    Err(self.stay_closed(key, status, vec![engine.missing_dir(key)], true))
+                }
+                NotRecovered::AwaitsReads(files) => Err(self.stay_closed(key, status, files, false)),
                 NotRecovered::Failed(error) => {
                     let name = engine.name_of(key);
                     tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
@@ -220,16 +220,44 @@ impl LogStorage {
         })
     }
 
+    fn stay_closed(
+        &self,
+        key: TopicPartition,
+        status: LogStatus,
+        files: Vec<MissingFile>,
+        needs_replay: bool,
+    ) -> OpenError {
+        self.engine.repairs.add_unopened(key, None, status);
+        self.engine.wait_for_files(key, None, Loss { files, offsets: Vec::new(), needs_replay });
+        OpenError::Repairing
+    }
+
+    /// Lets the directory of a log that this process has closed say all about it.
+    async fn sort_closed(&self, request: &OpenRequest, log: &DetachedLog) -> Result<(), NotRecovered> {
+        let (engine, own, watch) =
+            (&self.engine, own_dir(request.key), self.engine.journal.read_errors.watch());
+        match closed::sort_uncovered(engine, &own, log, !request.is_last_copy).await {
+            Err(error) if error.is_unreadable() => {}
+            outcome => return Ok(outcome?),
+        }
+        let files = watch.unreadable(&|path| may_concern(&engine.dir_of(request.key), path));
+        match engine.waits.is_given_up(request.key, &files) {
+            true => Ok(closed::sort_uncovered(engine, &own, log, true).await?),
+            false => Err(NotRecovered::AwaitsReads(files)),
+        }
+    }
+
     async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog, NotRecovered> {
         let (engine, key) = (&self.engine, request.key);
         let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
         let detached = engine.closed.once_open(key).filter(|_| recover);
         if let Some(log) = &detached {
-            closed::sort_uncovered(engine, &own_dir(key), log).await?;
+            self.sort_closed(request, log).await?;
         }
         let was_here = engine.was_here(key);
         let journaled = engine.closed.journaled(&own_dir(key)).filter(|_| recover);
         let was_clean = !recover || engine.life.was_clean();
+        let unreplayed = engine.waits.unreplayed(key);
         let open = OpenLog {
             place: LogPlace {
                 dir: &dir,
@@ -241,8 +269,9 @@ impl LogStorage {
             conf: request.conf.clone(),
             epoch_max: request.epoch_max,
             is_last_replica: request.is_last_copy,
-            awaits_files: request.is_only_copy
-                && !engine.waits.is_given_up(key, &engine.waits.unreplayed(key)),
+            is_only_copy: request.is_only_copy,
+            unreplayed: &unreplayed,
+            is_given_up: &|files| engine.waits.is_given_up(key, files),
             awaits_dir: recover
                 && request.is_only_copy
                 && !engine.waits.is_given_up(key, &[engine.missing_dir(key)]),
@@ -309,8 +338,8 @@ impl LogStorage {
         ClosingLogs(statuses)
     }
 
-    /// Stops waiting for space for the logs of a deleted topic. Returns the logs that couldn't be opened or are
-    /// stalled, because they have files too.
+    /// Announces that a topic is deleted, and stops waiting for space for its logs. Returns the logs that couldn't be
+    /// opened or are stalled, because they have files too.
     #[must_use]
     pub fn forget_topic(&self, id: TopicId) -> Vec<TopicPartition> {
         self.engine.erasure.note_deleted(id);
@@ -323,7 +352,7 @@ impl LogStorage {
     pub async fn delete(&self, key: TopicPartition) {
         let (engine, files, own) = (&self.engine, self.engine.files(), own_dir(key));
         let _claim = engine.claim_closed(&own).await;
-        if let Ok(Some(log)) = closed::examine(engine, &own, false).await {
+        if let Ok(Some(log)) = closed::examine(engine, &own, false, true).await {
             log.for_each_span(|span| engine.journal.released.add(span));
         }
         engine.hasten_erasure(key);
@@ -381,9 +410,11 @@ impl LogStorage {
             let (engine, files, own, aside) =
                 (&self.engine, self.engine.files(), own_dir(key), (key, reason.to_owned()));
             let _claims = (engine.claim_closed(&own).await, engine.claim_closed(&aside).await);
-            let log = closed::examine(engine, &own, closed::is_quick_to_search(engine)).await?;
+            let log =
+                closed::examine(engine, &own, closed::is_quick_to_search(engine), is_spare_copy(&aside))
+                    .await?;
             if let Some(log) = &log {
-                closed::sort_uncovered(engine, &own, log).await?;
+                closed::sort_uncovered(engine, &own, log, is_spare_copy(&aside)).await?;
             }
             let (dir, path) = (engine.dir_of(key), engine.dir_of(key).with_extension(reason));
             remove_dir_if_exists(files, &path).await?;

@@ -9,6 +9,7 @@ use super::shared::Engine;
 use super::{LogStorage, closed};
 use crate::StorageError;
 use crate::files::MissingFile;
+use crate::journal::may_concern;
 use crate::log::{
     BatchSource, Loss, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted,
     create_durable_dir,
@@ -18,6 +19,7 @@ use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::{IoError, LocalBoxFuture};
+use ringlog_log::producers::ProducerStates;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::path::Path;
@@ -30,6 +32,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How often a repair that waits checks whether it has to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Another replica's repair is told that batches are damaged only after their disk has had read errors for this long.
+/// Without a limit, two replicas with bad sectors would wait for each other, and neither would ask the operator.
+const SALVAGE_PATIENCE: Duration = Duration::from_mins(5);
 
 /// The damaged logs of a shard.
 #[derive(Default)]
@@ -80,6 +86,11 @@ impl Repairs {
 
     pub(super) fn remove_unopened(&self, key: TopicPartition) -> Option<LogStatus> {
         self.unopened.borrow_mut().remove(&key).map(|it| it.status)
+    }
+
+    /// Drops the job of a log that isn't open.
+    pub(super) fn cancel(&self, key: TopicPartition) {
+        self.unopened.borrow_mut().entry(key).and_modify(|log| log.segment = None);
     }
 
     /// Whether a segment has to be repaired before a log is opened again. `None` unless damage has kept the log closed.
@@ -139,15 +150,14 @@ impl LogStorage {
 
     /// Gives up the repair of a log that isn't open.
     pub fn cancel_repair(&self, key: TopicPartition) {
-        if let Some(log) = self.engine.repairs.unopened.borrow_mut().get_mut(&key) {
-            log.segment = None;
-        }
+        self.engine.repairs.cancel(key);
     }
 
     /// Reads valid batches from a damaged log, even if `set_aside` has renamed its directory.
     ///
     /// # Errors
-    /// The directory can't be listed, or a file operation fails for another reason than damage.
+    /// The directory can't be listed, or a file operation fails for another reason than damage. That includes a
+    /// read error that may still pass.
     pub fn salvage<'a>(
         &'a self,
         key: TopicPartition,
@@ -156,15 +166,21 @@ impl LogStorage {
     ) -> LocalBoxFuture<'a, Result<Salvaged, StorageError>> {
         Box::pin(async move {
             let (engine, dir) = (&self.engine, (key, set_aside_for.unwrap_or_default().to_owned()));
+            let (errors, path) = (&engine.journal.read_errors, engine.dir_of(key).with_extension(&dir.1));
+            let (watch, is_final) = (errors.watch(), errors.spell_time() >= SALVAGE_PATIENCE);
             let open = engine.logs.get(key).filter(|_| set_aside_for.is_none()).map(|it| it.salvage(from));
-            if let Some(salvage) = open {
-                return salvage.await;
+            let salvaged = match open {
+                Some(salvage) => salvage.await?,
+                None => {
+                    let _claim = engine.claim_closed(&dir).await;
+                    let log = closed::examine(engine, &dir, true, is_final).await?;
+                    log.ok_or_else(|| IoError::NotFound(path.clone()))?.salvage(from).await?
+                }
+            };
+            if !is_final && !matches!(salvaged, Salvaged::Batches(_)) {
+                watch.check(&|file| may_concern(&path, file))?;
             }
-            let _claim = engine.claim_closed(&dir).await;
-            match closed::examine(engine, &dir, true).await? {
-                Some(log) => log.salvage(from).await,
-                None => Err(IoError::NotFound(engine.dir_of(key).with_extension(dir.1)).into()),
-            }
+            Ok(salvaged)
         })
     }
 }
@@ -191,7 +207,9 @@ pub(super) async fn repair_task(engine: Rc<Engine>, copies: Rc<dyn RepairSource>
         repairs.watch(key);
         match &error {
             RepairError::Stopped => {}
-            RepairError::Storage(error @ StorageError::Io(IoError::Failed { .. })) => {
+            RepairError::Storage(error @ StorageError::Io(IoError::Failed { .. }))
+                if !error.is_unreadable() =>
+            {
                 engine.fail_log_dir(error)
             }
             error => engine.report(StorageEvent::RepairFailed { log: key, error, earlier: failed }),
@@ -216,9 +234,9 @@ impl Repair<'_> {
             status.wait_for(Work::Sort).await;
             let Some(repaired) = self.run_job(&job).await? else { return Ok(()) };
             engine.closed.invalidate(key);
-            repaired.segment.rename_into_place().await?;
-            self.report(&job, &repaired.lost, repaired.copied_bytes);
-            unopened.borrow_mut().entry(key).and_modify(|log| log.segment = None);
+            job.install(&repaired).await?;
+            self.report(&job, &repaired);
+            engine.repairs.cancel(key);
             engine.report(StorageEvent::MayOpen(key));
         } else if let Some(_claim) = engine.logs.with(key, |log| log.status().claim(Work::Repair)) {
             // The whole directory may have been removed.
@@ -276,35 +294,36 @@ impl Repair<'_> {
         }
     }
 
-    async fn replace_segment(
-        &self,
-        job: &RepairJob,
-        RepairedSegment { segment, copied_bytes, lost }: RepairedSegment,
-    ) -> Result<(), RepairError> {
+    async fn replace_segment(&self, job: &RepairJob, repaired: RepairedSegment) -> Result<(), RepairError> {
         let (engine, key) = (self.engine, self.key);
         if self.is_stopped() {
             return Err(RepairError::Stopped);
         }
-        let claim = engine.logs.with(key, |log| log.begin_replacing(&segment));
+        let claim = engine.logs.with(key, |log| log.begin_replacing(&repaired.segment));
         let claim = claim.flatten().ok_or(RepairError::Stopped)?;
-        let outcome = segment.rename_into_place().await;
+        let outcome = job.install(&repaired).await;
+        if outcome.is_ok() {
+            self.report(job, &repaired);
+        }
         if let Some(mut log) = engine.logs.get_mut(key) {
-            log.end_replacing(claim, outcome.is_ok().then_some(segment));
-            log.note_lost(&lost);
+            log.end_replacing(claim, outcome.is_ok().then_some(repaired.segment));
+            log.note_lost(&repaired.lost);
         }
         outcome?;
-        self.report(job, &lost, copied_bytes);
         engine.request_checkpoint(key);
         Ok(())
     }
 
-    fn report(&self, job: &RepairJob, lost: &[Range<Offset>], copied_bytes: u64) {
+    fn report(&self, job: &RepairJob, RepairedSegment { lost, aborted, copied_bytes, .. }: &RepairedSegment) {
         let (name, file) = (self.engine.name_of(self.key), job.path().display());
         for Range { start: from, end: upto } in lost {
             tracing::error!(partition = %name, from, upto, "records are lost: no other replica has them");
         }
+        for Range { start: from, end: upto } in aborted {
+            tracing::error!(partition = %name, from, upto, "aborted a transaction whose marker may be lost");
+        }
         tracing::warn!(partition = %name, %file, copied_bytes, "a damaged segment was written anew");
-        self.engine.metrics.count_repair(copied_bytes);
+        self.engine.metrics.count_repair(*copied_bytes);
     }
 }
 
@@ -326,11 +345,15 @@ impl BatchSource for Repair<'_> {
     }
 
     fn accept_or_wait(&self, job: &RepairJob, loss: Loss) -> bool {
-        let is_accepted = self.engine.waits.is_given_up(self.key, &loss.files);
+        let is_accepted = self.engine.waits.is_accepted(self.key, &loss);
         if !is_accepted {
             self.engine.wait_for_files(self.key, Some(job.clone()), loss);
         }
         is_accepted
+    }
+
+    fn producers(&self) -> Option<ProducerStates> {
+        self.engine.with_contents(self.key, |it| it.producers().clone())
     }
 
     fn is_stopped(&self) -> bool {

@@ -13,14 +13,17 @@ use super::planning::Planning;
 use super::repair::repair_task;
 use super::scrubber::Scrubber;
 use super::sorter::Sorter;
-use crate::StorageError;
 use crate::journal::{ReplayPlan, Replayed, Run, publish, replay};
 use crate::status::Work;
+use crate::{RETRY_PAUSE, StorageError};
 use ringlog_io::{IoError, LocalBoxFuture};
 use ringlog_log::journal::LANES;
 use ringlog_log::plan::Limits;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
+
+/// A start that can read too little of the journal tries again until the disk has had errors for this long.
+const START_PATIENCE: Duration = Duration::from_secs(8);
 
 impl LogStorage {
     /// Starts the tasks, which run until the shard ends. Those for the journal's files follow with `note_replayed`.
@@ -63,7 +66,13 @@ impl LogStorage {
                 erase_by_ms: engine.erase_by_ms(),
             };
             let (replayed, damaged) = loop {
-                match replay(files, plan).await {
+                match replay(&engine.journal, plan).await {
+                    Err(error)
+                        if error.is_unreadable()
+                            && engine.journal.read_errors.spell_time() < START_PATIENCE =>
+                    {
+                        engine.world.sleep(RETRY_PAUSE).await
+                    }
                     Err(error) if error.is_shortage() => {
                         engine.reserve.wait_for_room("the start", &error).await
                     }

@@ -99,7 +99,7 @@ impl Engine {
     ) -> Self {
         let cache_bytes = conf.tail_cache_bytes / usize::from(conf.shards);
         let cache = TailCache::new(cache_bytes - Limits::index_bytes(cache_bytes));
-        let journal = Journal::new(&files, cache, &conf.dir);
+        let journal = Journal::new(&world, &files, cache, &conf.dir);
         let (shortage, disk) = (Shortage::new(journal.unwritten.clone()), DiskState::new(disk));
         Engine {
             world,

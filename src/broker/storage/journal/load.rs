@@ -4,15 +4,16 @@
 //!
 //! A crash meanwhile does no harm, because the next start comes to the same conclusions.
 
-use super::Journal;
 use super::inherited::{Inherited, InheritedFile, write_manifest};
 use super::receipts::Receipts;
 use super::walk::Walk;
+use super::{Journal, data_file_at};
 use crate::StorageError;
 use crate::files::{
-    MissingFile, read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole,
+    Awaited, MissingFile, read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole,
 };
 use crate::log::{open_if_present, read_checkpoint};
+use crate::read_errors::ReadWatch;
 use bytes::Bytes;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -21,7 +22,7 @@ use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use ringlog_log::journal::{
     Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, JournalHead, JournalName, JournaledLog,
-    LostEntries, MANIFEST_FILE_NAMES, Manifest, Survey,
+    LANES, LostEntries, MANIFEST_FILE_NAMES, Manifest, Survey,
 };
 use ringlog_log::plan::Erasures;
 use std::path::{Path, PathBuf};
@@ -51,7 +52,7 @@ pub struct Replayed {
     /// The shard's directories of logs, each with the reason for which it was set aside, or with none.
     pub(crate) dirs: Vec<(TopicPartition, String)>,
     pub(crate) receipts: SortedMap<TopicPartition, Receipt>,
-    /// The files that the start had to read, and that are missing.
+    /// The files that the start had to read, and that are missing or unreadable.
     pub(crate) missing: Vec<MissingFile>,
     /// The size of the file system.
     pub(crate) disk_bytes: u64,
@@ -87,22 +88,24 @@ struct Start<'a> {
     /// The number of damaged chains and missing heads.
     damaged: u64,
     missing: Vec<MissingFile>,
+    watch: ReadWatch,
 }
 
 /// Reads the journal. Returns what each shard has to know, and the number of damaged parts. The manifest of the new run
 /// isn't written yet (`publish`).
 ///
 /// # Errors
-/// A file operation failed.
+/// A file operation failed, or too little can be read to tell what the journal has.
 pub(crate) async fn replay(
-    files: &Files,
+    journal: &Journal,
     plan: ReplayPlan<'_>,
 ) -> Result<(Vec<Replayed>, u64), StorageError> {
+    let files = &journal.files;
     let names = match files.list(plan.dir).await {
         Err(IoError::NotFound(_)) => Vec::new(),
         names => names?,
     };
-    let mut start = Start::new(files, plan, names);
+    let mut start = Start::new(journal, plan, names);
     let (heads, manifest) = (start.read_heads().await?, start.read_manifest().await?);
     let runs = heads.values().filter_map(|(head, _)| Some(head.as_ref()?.run));
     let last_run =
@@ -113,7 +116,10 @@ pub(crate) async fn replay(
     let manifest = manifest.filter(|it| Some(it.run) == last_run);
     let (mut chains, mut was_clean) = (Vec::new(), plan.was_clean);
     for (head, has_ended) in start.chains_to_read(manifest.as_ref(), &heads, &mut was_clean).await? {
-        chains.push(start.read_chain(head, has_ended).await?);
+        chains.push(match head.reported {
+            ChainHead::LACKS_HEAD => start.read_returned_chain(head, &heads).await?,
+            _ => start.read_chain(head, has_ended).await?,
+        });
     }
     start.remove_unused(&chains).await?;
     chains.retain(ChainHead::needs_replay);
@@ -163,8 +169,12 @@ pub(crate) async fn replay_again(
     names.retain(|name| name.parse().ok().is_none_or(|key| closed.contains(&key)));
     let (dir, shards, new_id) = (&journal.dir, manifest.shards, manifest.journal);
     let plan = ReplayPlan { dir, was_clean: false, shards, new_id, erase_by_ms: i64::MAX };
-    let mut start = Start { journal: Some(manifest.journal), ..Start::new(&journal.files, plan, names) };
+    let mut start = Start { journal: Some(manifest.journal), ..Start::new(journal, plan, names) };
     for head in &manifest.chains {
+        if head.reported == ChainHead::LACKS_HEAD {
+            start.note_missing_journal(head);
+            continue;
+        }
         // Losses count as new, because a directory that has returned has no markers.
         start
             .read_chain(
@@ -205,13 +215,14 @@ pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) ->
 type Heads = SortedMap<u16, (Option<JournalHead>, Option<Erasures>)>;
 
 impl<'a> Start<'a> {
-    fn new(files: &'a Files, plan: ReplayPlan<'a>, names: Vec<String>) -> Self {
+    fn new(journal: &'a Journal, plan: ReplayPlan<'a>, names: Vec<String>) -> Self {
         let data = names.iter().filter_map(|name| match JournalName::parse(name) {
             Some(JournalName::Data(id)) => Some(id),
             _ => None,
         });
         let (logs, missing) = Default::default();
-        Start { files, plan, data: data.collect(), names, journal: None, logs, damaged: 0, missing }
+        let (files, watch) = (&journal.files, journal.read_errors.watch());
+        Start { files, plan, data: data.collect(), names, journal: None, logs, damaged: 0, missing, watch }
     }
 
     fn path(&self, name: JournalName) -> PathBuf {
@@ -270,6 +281,8 @@ impl<'a> Start<'a> {
             }
             copies.extend(copy);
         }
+        self.watch
+            .check(&|path| copies.is_empty() && MANIFEST_FILE_NAMES.iter().any(|it| path.ends_with(it)))?;
         Ok(Manifest::newest(copies))
     }
 
@@ -304,15 +317,17 @@ impl<'a> Start<'a> {
                 // The checkpoints of a clean stop say which files their logs need.
                 None if self.plan.was_clean => warn_of_small_file(&path),
                 None => {
-                    self.report_missing(&path, ChainHead::empty(ChainId { run, shard, lane: 0 }, shards))
-                        .await?
+                    let lanes =
+                        (0..).take(LANES).map(|lane| ChainHead::empty(ChainId { run, shard, lane }, shards));
+                    chains.extend(self.report_missing(&path, lanes).await?);
                 }
             }
         }
         if manifest.is_none() && self.data.is_empty() && self.dirs().next().is_some() && !self.plan.was_clean
         {
-            let head = ChainHead::empty(ChainId { run: u32::MAX, ..ChainId::default() }, 0);
-            self.report_missing(&self.plan.dir.join(MANIFEST_FILE_NAMES[0]), head).await?;
+            // No run has the number 0, so this chain stands for all.
+            let all = [ChainHead::empty(ChainId::default(), 0)].into_iter();
+            chains.extend(self.report_missing(&self.plan.dir.join(MANIFEST_FILE_NAMES[0]), all).await?);
         }
         for chain in headless {
             *was_clean = false;
@@ -321,12 +336,65 @@ impl<'a> Start<'a> {
         Ok(chains)
     }
 
-    async fn report_missing(&mut self, path: &Path, head: ChainHead) -> Result<(), StorageError> {
+    /// Marks the logs of chains that are missing with their head. Returns the chains for the manifest, which awaits them.
+    async fn report_missing(
+        &mut self,
+        path: &Path,
+        heads: impl Iterator<Item = ChainHead>,
+    ) -> Result<Vec<(ChainHead, bool)>, StorageError> {
         tracing::error!(journal = %path.display(), "a journal is missing, and with it the newest records of its partitions");
         self.damaged += 1;
-        let end = Some(head.chain().file(u32::MAX).end());
-        self.mark_logs(&head, &LostEntries { end, others: true, ..LostEntries::default() }, LOST_FILE_NAME)
-            .await
+        let mut chains = Vec::new();
+        for head in heads {
+            let run = if head.shards == 0 { u32::MAX } else { head.chain().run };
+            let end = Some(ChainId { run, ..head.chain() }.file(u32::MAX).end());
+            let lost = LostEntries { end, others: true, ..LostEntries::default() };
+            self.mark_logs(&head, &lost, &provisional_marker(head.chain())).await?;
+            chains.push((ChainHead { reported: ChainHead::LACKS_HEAD, ..head }, false));
+        }
+        Ok(chains)
+    }
+
+    fn note_missing_journal(&mut self, head: &ChainHead) {
+        let path = match head.shards {
+            0 => self.plan.dir.join(MANIFEST_FILE_NAMES[0]),
+            _ => self.path(JournalName::Head(head.chain().shard)),
+        };
+        let file = MissingFile { path, awaited: Awaited::Restart };
+        if !self.missing.contains(&file) {
+            self.missing.push(file);
+        }
+    }
+
+    /// Reads a chain that was missing with its head, if that head is back.
+    async fn read_returned_chain(
+        &mut self,
+        awaited: ChainHead,
+        heads: &Heads,
+    ) -> Result<ChainHead, StorageError> {
+        let ChainId { run, shard, .. } = awaited.chain();
+        let Some(returned) = heads.get(&shard).and_then(|it| it.0.as_ref()).filter(|it| it.run == run) else {
+            self.note_missing_journal(&awaited);
+            return Ok(awaited);
+        };
+        let head = returned.chains.iter().find(|it| it.chain() == awaited.chain()).unwrap_or(&awaited);
+        self.read_chain(ChainHead { reported: ChainHead::LACKS_FILES, ..*head }, false).await
+    }
+
+    /// The files of a chain whose read errors may hide entries.
+    ///
+    /// # Errors
+    /// The chain's head is unreadable too, so nothing says where the chain begins.
+    fn unreadable_files(
+        &self,
+        chain: ChainId,
+        may_hide: &dyn Fn(FileId) -> bool,
+    ) -> Result<Vec<MissingFile>, IoError> {
+        let id_of = |path: &Path| data_file_at(path).filter(|id| id.chain == chain);
+        if self.watch.check(&|path| id_of(path).is_some()).is_err() {
+            self.watch.check(&|path| path == self.path(JournalName::Head(chain.shard)))?;
+        }
+        Ok(self.watch.unreadable(&|path| id_of(path).is_some_and(may_hide)))
     }
 
     /// Takes the start of a chain's uncovered entries from its newest entry. The files before it may have been freed
@@ -375,21 +443,27 @@ impl<'a> Start<'a> {
         }
         let Survey { end, mut lost, damaged, mut fingerprint, .. } = survey;
         self.logs = logs;
-        let mut marker = LOST_FILE_NAME.to_owned();
-        if !missing.is_empty() {
-            (marker, fingerprint) = (provisional_marker(head.chain()), fingerprint | ChainHead::LACKS_FILES);
-        }
-        for (id, Walked { unreadable, .. }) in walked.iter().filter(|_| !has_ended) {
-            // A bad sector may hide an entry after the newest entry that was found.
-            let next = if *id == end.file { end } else { id.at(0) };
-            if next >= end && unreadable.contains(&next.position.into()) && !self.plan.was_clean {
-                (lost.end, lost.others) = (Some(id.end()), true);
-                LOST_FILE_NAME.clone_into(&mut marker);
-            }
-        }
-        if missing.keys().any(|id| *id >= end.file) && !has_ended {
+        // A bad sector may hide an entry after the newest entry that was found.
+        let hides_end = |id: FileId| {
+            let next = if id == end.file { end } else { id.at(0) };
+            let hides_next = |it: &Walked| it.unreadable.contains(&next.position.into());
+            let is_hidden =
+                !sizes.contains_key(&id) || walked.iter().any(|it| it.0 == id && hides_next(&it.1));
+            next >= end && is_hidden && !has_ended && (head.lacks_files() || !self.plan.was_clean)
+        };
+        let unreadable = self
+            .unreadable_files(head.chain(), &|id| hides_end(id) || (lost.end.is_some() && id <= end.file))?;
+        let is_unreadable = |id: FileId| unreadable.iter().any(|it| data_file_at(&it.path) == Some(id));
+        let is_end_hidden = unreadable.iter().filter_map(|it| data_file_at(&it.path)).any(hides_end);
+        if is_end_hidden || (missing.keys().any(|id| *id >= end.file) && !has_ended) {
             // The head lags behind the commits, so the file may have later entries of any log.
             (lost.end, lost.others) = (Some(last.end()), true);
+        }
+        missing.retain(|id, _| !is_unreadable(*id));
+        let mut marker = LOST_FILE_NAME.to_owned();
+        if !missing.is_empty() || !unreadable.is_empty() {
+            fingerprint = (fingerprint | ChainHead::LACKS_FILES).min(ChainHead::LACKS_HEAD - 1);
+            marker = provisional_marker(head.chain());
         }
         let is_first_reading = !has_ended && !head.lacks_files();
         let is_new_loss = lost.end.is_some() && (is_first_reading || fingerprint != head.reported);
@@ -403,11 +477,10 @@ impl<'a> Start<'a> {
         if is_new_loss {
             self.mark_logs(&head, &lost, &marker).await?;
         }
-        self.note_missing(&head, missing).await?;
-        // The logs are marked first, because the truncation removes a bad sector, and with it the sign of the loss.
+        self.note_missing(&head, missing, &unreadable).await?;
         for (id, Walked { file, .. }) in walked.iter().filter(|(id, _)| !has_ended && *id <= end.file) {
             // A short file must not get its full size, or its missing end would look like damage.
-            if *id == end.file && sizes[id] >= end.position.into() {
+            if *id == end.file && sizes[id] >= end.position.into() && !is_unreadable(*id) {
                 // Valid entries may follow an incomplete entry, and no search must find them. Old records may follow too.
                 file.truncate(end.position.into()).await?;
             }
@@ -417,13 +490,16 @@ impl<'a> Start<'a> {
         Ok(ChainHead { durable: end, reported: fingerprint, ..head })
     }
 
-    /// Names the missing files of a chain, or removes the chain's provisional markers if all its files have returned.
+    /// Names the missing and the unreadable files of a chain, or removes the chain's provisional markers if all its files have returned.
     async fn note_missing(
         &mut self,
         head: &ChainHead,
         missing: SortedMap<FileId, u64>,
+        unreadable: &[MissingFile],
     ) -> Result<(), IoError> {
-        for (key, _) in self.dirs().filter(|_| head.lacks_files() && missing.is_empty()) {
+        for (key, _) in
+            self.dirs().filter(|_| head.lacks_files() && missing.is_empty() && unreadable.is_empty())
+        {
             let dir = self.plan.dir.join(key.to_string());
             match self.files.remove(&dir.join(provisional_marker(head.chain()))).await {
                 Ok(()) => self.files.sync_dir(&dir).await?,
@@ -432,10 +508,11 @@ impl<'a> Start<'a> {
             }
         }
         for (id, size_min) in missing {
-            let file = MissingFile { path: self.path(JournalName::Data(id)), compacted_path: None, size_min };
+            let file = MissingFile::short(self.path(JournalName::Data(id)), size_min);
             tracing::error!(%file, "a file is missing or too short");
             self.missing.push(file);
         }
+        self.missing.extend_from_slice(unreadable);
         Ok(())
     }
 

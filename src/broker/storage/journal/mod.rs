@@ -35,22 +35,38 @@ pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 pub(crate) use unwritten::Unwritten;
 
 use crate::log::{Searches, Sweeps, TailCache, open_if_present};
+use crate::read_errors::ReadErrors;
 use holds::ReleasedFiles;
 use lanes::Lanes;
 use preload::Preloads;
 use read::{ReadLogs, Reads};
 use receipts::Receipts;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{Files, IoError};
+use ringlog_io::{Files, IoError, World};
 use ringlog_log::journal::{Address, FileId, JournalName};
 use ringlog_log::plan::Limits;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+/// The file of entries that has this path.
+pub(crate) fn data_file_at(path: &Path) -> Option<FileId> {
+    match JournalName::parse(path.file_name()?.to_str()?)? {
+        JournalName::Data(id) => Some(id),
+        _ => None,
+    }
+}
+
+/// Whether the log in a directory may have something in a file.
+pub(crate) fn may_concern(dir: &Path, file: &Path) -> bool {
+    file.starts_with(dir) || data_file_at(file).is_some()
+}
+
 /// A shard's journal. The engine and all logs share it. No method leaves anything borrowed while it waits.
 pub(crate) struct Journal {
+    /// These files repeat reads that fail, and tell `read_errors`.
     pub(crate) files: Files,
+    pub(crate) read_errors: Rc<ReadErrors>,
     pub(crate) cache: TailCache,
     /// The log directory.
     pub(crate) dir: PathBuf,
@@ -68,9 +84,12 @@ pub(crate) struct Journal {
 
 impl Journal {
     /// A journal that takes no batches before `Lanes::begin_run`.
-    pub(crate) fn new(files: &Files, cache: TailCache, dir: &Path) -> Rc<Self> {
+    pub(crate) fn new(world: &World, files: &Files, cache: TailCache, dir: &Path) -> Rc<Self> {
+        let read_errors = ReadErrors::new(world, files);
+        let files = &read_errors.patient_files();
         Rc::new(Journal {
             files: files.clone(),
+            read_errors,
             cache,
             dir: dir.to_owned(),
             lanes: Lanes::default(),

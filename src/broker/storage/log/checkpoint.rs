@@ -2,11 +2,11 @@
 //! renamed over the old one. Only one checkpoint of a partition is written at a time. Whatever depends on it, such as the
 //! removal of files, happens afterwards.
 
-use super::scanner::is_unreadable;
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::{read_whole, remove_if_exists, shares_flush, write_at, write_whole};
 use crate::journal::{Covering, Journal};
+use crate::read_errors::is_unreadable;
 use crate::source::SegmentFiles;
 use crate::status::{Claim, Work};
 use ringlog_base::{Offset, TopicPartition, join_all};

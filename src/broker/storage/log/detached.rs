@@ -3,11 +3,11 @@
 
 use super::checkpoint::{CheckpointJob, read_checkpoint};
 use super::found::{FoundLog, FoundSegment, LogPlace, write_durable_note};
-use super::repair::{Salvaged, salvage};
+use super::salvage::{Salvaged, salvage};
 use super::segment::Segment;
 use super::sort::{SortJob, Wanted};
 use super::{PartitionLog, StorageError};
-use crate::journal::{Holds, Journal, LOST_FILE_NAME};
+use crate::journal::{Holds, Journal, LOST_FILE_NAME, may_concern};
 use crate::status::Claim;
 use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{Offset, TopicPartition};
@@ -57,20 +57,28 @@ impl DetachedLog {
     /// Finds a log by its directory. `None` if that takes a search of the journal, and `may_search` forbids it.
     ///
     /// # Errors
-    /// The directory is missing, or a file operation fails for another reason than damage.
+    /// The directory is missing, or a file operation fails for another reason than damage. Unless `skips_unreadable`, no
+    /// read may fail if the log is without its checkpoint.
     pub(crate) async fn find(
         journal: &Rc<Journal>,
         place: LogPlace<'_>,
         may_search: bool,
+        skips_unreadable: bool,
     ) -> Result<Option<Self>, StorageError> {
-        let files = &journal.files;
+        let (files, watch) = (&journal.files, journal.read_errors.watch());
+        let check_reads = |found: &FoundLog| {
+            watch
+                .check(&|path| found.has_lost_checkpoint && !skips_unreadable && may_concern(place.dir, path))
+        };
         let found = FoundLog::begin(journal, place, files.list(place.dir).await?).await?;
+        check_reads(&found)?;
         if found.has_lost_checkpoint && !may_search {
             return Ok(None);
         }
         // The journal will give up what an older checkpoint refers to.
         files.sync_dir(place.dir).await?;
         let found = found.with_segments(journal, place).await?;
+        check_reads(&found)?;
         let holds =
             Holds::new(found.segments.iter().any(|it| !it.pieces.is_empty()) && !found.has_lost_checkpoint);
         let whole = |FoundSegment { mut segment, .. }: FoundSegment| {
@@ -125,16 +133,21 @@ impl DetachedLog {
     /// Sorts the bytes that the checkpoint doesn't cover. From then on the directory says all about the log.
     ///
     /// # Errors
-    /// A file can't be written.
-    pub(crate) async fn sort_uncovered(&self) -> Result<(), StorageError> {
+    /// A file can't be written, or can't be read although `skips_unreadable` is false.
+    pub(crate) async fn sort_uncovered(&self, skips_unreadable: bool) -> Result<(), StorageError> {
         let files = &self.journal.files;
         if self.holds().is_empty() {
             return Ok(());
         }
         for (segment, covered_end) in &self.segments {
-            if !self.sort_from(segment, *covered_end).await? {
+            let watch = self.journal.read_errors.watch();
+            if !self.sort_from(segment, *covered_end, skips_unreadable).await? {
+                let check_reads = || watch.check(&|path| !skips_unreadable && may_concern(&self.dir, path));
+                check_reads()?;
                 let files = segment.source(&self.journal).without_index().await?.files().clone();
-                self.sort_from(&Segment { files, ..segment.clone() }, *covered_end).await?;
+                check_reads()?;
+                self.sort_from(&Segment { files, ..segment.clone() }, *covered_end, skips_unreadable).await?;
+                check_reads()?;
             }
         }
         write_durable_note(files, &self.dir, self.durable).await?;
@@ -142,10 +155,18 @@ impl DetachedLog {
         Ok(())
     }
 
-    /// Sorts a segment from a position on. Returns false if a damaged index has prevented that.
-    async fn sort_from(&self, segment: &Segment, position: u64) -> Result<bool, StorageError> {
+    /// Sorts a segment from a position on. Returns false if a damaged index or a read error has prevented that.
+    async fn sort_from(
+        &self,
+        segment: &Segment,
+        position: u64,
+        skips_unreadable: bool,
+    ) -> Result<bool, StorageError> {
         let wanted = [(segment, Wanted::From(position))].into_iter();
         let Some(mut job) = SortJob::new(&self.journal, wanted, u64::MAX, None) else { return Ok(true) };
+        if skips_unreadable {
+            job.skip_unreadable();
+        }
         while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
         job.flush(&self.journal.files).await?;
         let is_complete = job.is_complete();
@@ -179,7 +200,10 @@ impl DetachedLog {
     /// A file can't be written.
     pub(crate) async fn finish(&self) -> Result<(), StorageError> {
         let files = &self.journal.files;
-        let mut checkpoint = match read_checkpoint(files, &self.dir, self.key).await {
+        let watch = self.journal.read_errors.watch();
+        let stored = read_checkpoint(files, &self.dir, self.key).await;
+        watch.check(&|path| !self.has_lost_checkpoint && path.starts_with(&self.dir))?;
+        let mut checkpoint = match stored {
             Ok(Some(checkpoint)) if !self.has_lost_checkpoint => {
                 if checkpoint.segments.iter().all(|it| it.layout.spans.is_empty()) {
                     return Ok(());

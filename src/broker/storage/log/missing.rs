@@ -1,9 +1,9 @@
 //! Tells the bytes of a segment whose file is missing from the bytes that are damaged (`docs/adr/0014-damage.md`).
 
 use super::PartitionLog;
-use super::scanner::is_unreadable;
 use super::segment::Segment;
-use crate::files::{MissingFile, size_at};
+use crate::files::{Awaited, MissingFile, size_at};
+use crate::read_errors::is_unreadable;
 use crate::source::{ByteSource, SegmentSource};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
@@ -53,14 +53,15 @@ pub(super) async fn find_gaps(
     let size_min = needed_size(source, end);
     if size < size_min {
         let compacted_path = compacted_path.filter(|_| size == 0).map(Path::to_owned);
-        gaps.push((MissingFile { path: own.path().to_owned(), compacted_path, size_min }, size..size_min));
+        let awaited = Awaited::Size { bytes_min: size_min, compacted_path };
+        gaps.push((MissingFile { path: own.path().to_owned(), awaited }, size..size_min));
     }
     let (journal, spans) = (source.journal(), source.files().layout().spans().to_vec());
     for span in spans {
         for (id, (size_min, positions)) in files_of(source, &span).await? {
             let path = journal.path(JournalName::Data(id));
             if size_at(&journal.files, &path).await? < size_min {
-                gaps.push((MissingFile { path, compacted_path: None, size_min }, positions));
+                gaps.push((MissingFile::short(path, size_min), positions));
             } else {
                 journal.close_for_reads(id);
             }

@@ -3,11 +3,12 @@
 
 use super::cache::{CachedRanges, TailCache};
 use super::rope::Rope;
-use super::scanner::{Expected, is_unreadable};
+use super::scanner::Expected;
 use super::segment::Segment;
 use super::sweeps::SweptRead;
 use super::{PartitionLog, ReadOutcome, StorageError};
 use crate::journal::ReadGate;
+use crate::read_errors::is_unreadable;
 use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};

@@ -1,9 +1,10 @@
 //! Writes a new index file for a segment that has lost nothing else. No batch is copied.
 
 use super::PartitionLog;
-use super::scanner::{is_unreadable, read_header};
+use super::scanner::read_header;
 use super::segment::Segment;
 use crate::files::write_at;
+use crate::read_errors::is_unreadable;
 use crate::source::SegmentSource;
 use crate::status::{Claim, LogState, Work};
 use ringlog_base::Offset;

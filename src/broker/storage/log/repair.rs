@@ -4,23 +4,26 @@
 //! If all batches are restored as they were, the new file equals the original. Otherwise positions in it differ, and it
 //! takes the form of a compacted segment, to which neither an older checkpoint nor the journal refers.
 
-use super::compact::{CompactedSegment, CompactionWriter};
+use super::compact::CompactedSegment;
+use super::loss::{LostRange, record_loss};
+use super::markers::Neighbours;
 use super::missing::{Gap, find_gaps};
 use super::reader::SegmentReader;
-use super::scanner::{Expected, Hole, SegmentScanner, is_unreadable, open_if_present, read_header};
-use super::segment::Segment;
+use super::rewrite::{Rewrite, Rewritten};
+use super::scanner::{Expected, open_if_present, read_header};
 use super::{PartitionLog, StorageError};
-use crate::files::{MissingFile, write_whole};
-use crate::journal::Journal;
-use crate::source::{ByteSource, SegmentSource};
+use crate::files::{Awaited, MissingFile};
+use crate::journal::data_file_at;
+use crate::read_errors::{ReadWatch, is_unreadable};
+use crate::source::SegmentSource;
 use bytes::Bytes;
-use ringlog_base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_io::{Files, IoError};
-use ringlog_log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
-use ringlog_log::layout::IndexEntry;
+use ringlog_log::damage::{is_placeholder, loss_file_name};
+use ringlog_log::lost_markers::{MarkerSearch, Markers, has_transactions};
+use ringlog_log::producers::ProducerStates;
 use ringlog_log::scan::Scan;
-use ringlog_log::segment::{SegmentHeader, SegmentName};
+use ringlog_log::segment::{SegmentHeader, SegmentName, UNFINISHED_FILE_NAME};
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -33,7 +36,7 @@ pub(super) const REPAIRED_FILE_NAME: &str = "repaired.new";
 const SPARE_BYTES: u64 = 8 << 20;
 
 /// A segment that needs a repair, and what is known about its content.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub(super) struct DamagedSegment {
     /// Where the damage was noticed.
     pub(super) position: u64,
@@ -58,6 +61,20 @@ pub(super) struct DamagedSegment {
     pub(super) is_compacted: bool,
     /// Compaction has removed records from the segment, or may have.
     pub(super) is_cleaned: bool,
+    pub(super) neighbours: Neighbours,
+    /// `None` if the log is open.
+    pub(super) recovery: Option<Rc<PartialRecovery>>,
+}
+
+/// How far the recovery of a log has come before it met the damage.
+pub(super) struct PartialRecovery {
+    /// The state after the batches below `end`.
+    pub(super) producers: ProducerStates,
+    pub(super) end: Offset,
+    /// The checkpoint has the state up to this offset.
+    pub(super) checkpointed: Offset,
+    /// The files that the start or the recovery couldn't read. They may have batches whose places nobody knows.
+    pub(super) unread: Vec<MissingFile>,
 }
 
 /// Why a repair ended without a result.
@@ -71,7 +88,7 @@ pub enum RepairError {
     /// The other replicas can't replace just the damaged batches: their logs have diverged from this one, or they have
     /// compacted the range in another way. A mixture could bring back deleted or aborted records.
     NeedsWholeLog,
-    /// Only a missing file has some of the batches.
+    /// The repair would give up something that may return, or that is the operator's to decide.
     AwaitsFiles,
 }
 
@@ -87,8 +104,8 @@ pub struct Wanted<'a> {
     /// An offset next to the damage, with its leader epoch. A replica with another epoch at that offset has diverged.
     /// `None` if the epochs of the wanted batches are known, because they reveal a divergence too.
     pub anchor: Option<(Offset, LeaderEpoch)>,
-    scan: Scan,
-    expected: &'a Expected,
+    pub(super) scan: Scan,
+    pub(super) expected: &'a Expected,
 }
 
 impl Wanted<'_> {
@@ -123,6 +140,8 @@ pub(crate) struct Loss {
     pub files: Vec<MissingFile>,
     /// Empty if it is unknown which records the files have.
     pub offsets: Vec<Range<Offset>>,
+    /// The log learns what these files have only if the journal is replayed again.
+    pub needs_replay: bool,
 }
 
 /// The other replicas of a partition.
@@ -134,6 +153,9 @@ pub(crate) trait BatchSource {
 
     /// Whether the operator has accepted a loss. If not, the job waits for the files from now on.
     fn accept_or_wait(&self, job: &RepairJob, loss: Loss) -> bool;
+
+    /// The producers of the open log, as of its end.
+    fn producers(&self) -> Option<ProducerStates>;
 
     /// Whether the repair has to end.
     fn is_stopped(&self) -> bool;
@@ -157,22 +179,10 @@ pub(crate) struct RepairedSegment {
     pub copied_bytes: u64,
     /// Offsets that no replica has. A file records each range.
     pub lost: Vec<Range<Offset>>,
-}
-
-/// The state of a repair in progress.
-struct Rewrite<'a, S> {
-    job: &'a RepairJob,
-    source: &'a S,
-    scanner: SegmentScanner,
-    writer: CompactionWriter,
-    /// Whether every batch so far is at the same position as in the original file.
-    is_exact: bool,
-    copied_bytes: u64,
-    /// The lost ranges of offsets, each with its damaged bytes.
-    lost: Vec<(Range<Offset>, Bytes)>,
-    /// The positions of the lost batches.
-    holes: Vec<Range<u64>>,
-    gaps: Vec<Gap>,
+    /// The offsets of transactions that were aborted, because their markers may be among the lost offsets.
+    pub aborted: Vec<Range<Offset>>,
+    /// Reads of the old file have failed, so nothing but that file has the lost batches.
+    is_old_file_kept: bool,
 }
 
 impl RepairJob {
@@ -231,24 +241,7 @@ impl RepairJob {
     /// # Errors
     /// The repair isn't possible now. The old file is unchanged.
     pub(crate) async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment, RepairError> {
-        let writer = CompactionWriter::new(self.files(), self.dir(), self.segment.header, REPAIRED_FILE_NAME);
-        // The files are measured first, because a copy in progress may pass a hole after the scanner has met it.
-        let gaps = self.gaps().await?;
-        gaps.iter().for_each(|(file, _)| source.note_missing(file));
-        let scanner = self.scanner().await?;
-        let (lost, holes) = Default::default();
-        let rewrite = Rewrite {
-            job: self,
-            source,
-            scanner,
-            writer,
-            is_exact: true,
-            copied_bytes: 0,
-            lost,
-            holes,
-            gaps,
-        };
-        let outcome = rewrite.run().await;
+        let outcome = self.try_run(source).await;
         if outcome.is_err() {
             // Errors don't matter, because recovery removes the file too.
             let _ = self.files().remove(&self.dir().join(REPAIRED_FILE_NAME)).await;
@@ -256,9 +249,140 @@ impl RepairJob {
         outcome
     }
 
-    async fn scanner(&self) -> Result<SegmentScanner, StorageError> {
-        let (DamagedSegment { header: own, end, expected, .. }, mut source) =
-            (&self.segment, self.source.clone());
+    async fn try_run(&self, source: &impl BatchSource) -> Result<RepairedSegment, RepairError> {
+        let watch = self.source.journal().read_errors.watch();
+        // The files are measured first, because a copy in progress may pass a hole after the scanner has met it.
+        let gaps = self.gaps().await?;
+        gaps.iter().for_each(|(file, _)| source.note_missing(file));
+        let old = &Rc::new(self.old_bytes().await?);
+        let mut new = Rewrite::new(&self.segment, old, source, &Markers::default()).run().await?;
+        let markers = self.find_markers(source, &new).await?;
+        let mut all_lost: Vec<_> = new.lost.iter().map(|it| it.offsets.clone()).collect();
+        let is_restored = |offsets: &Range<Offset>| offsets.clone().all(|at| markers.restored.contains(&at));
+        let mut lost = std::mem::take(&mut new.lost);
+        lost.retain(|it| !is_restored(&it.offsets));
+        let loss = self.loss(&lost, &markers, gaps, &watch).await?;
+        let is_old_file_kept =
+            loss.files.iter().any(|it| it.path == self.path() && matches!(it.awaited, Awaited::Read(_)));
+        if !loss.files.is_empty() && !source.accept_or_wait(self, loss) {
+            return Err(RepairError::AwaitsFiles);
+        }
+        if !markers.batches.is_empty() {
+            new = Rewrite::new(&self.segment, old, source, &markers).run().await?;
+            if !new.lost.iter().map(|it| &it.offsets).eq(&all_lost) {
+                return Err(RepairError::Stopped);
+            }
+        }
+        for it in &lost {
+            record_loss(old, it).await?;
+        }
+        all_lost.retain(|it| !is_restored(it));
+        let (Rewritten { segment, copied_bytes, .. }, aborted) = (new, markers.in_doubt);
+        Ok(RepairedSegment { segment, copied_bytes, lost: all_lost, aborted, is_old_file_kept })
+    }
+
+    async fn find_markers(&self, source: &impl BatchSource, new: &Rewritten) -> Result<Markers, RepairError> {
+        if new.lost.is_empty() {
+            return Ok(Markers::default());
+        }
+        let of_open_log;
+        let (known, known_end, checkpointed) = match &self.segment.recovery {
+            Some(it) => (&it.producers, it.end, it.checkpointed),
+            None => {
+                of_open_log = source.producers().ok_or(RepairError::Stopped)?;
+                (&of_open_log, Offset::MAX, Offset::MAX)
+            }
+        };
+        if !new.has_transactions && !has_transactions(known) {
+            return Ok(Markers::default());
+        }
+        let search = MarkerSearch::new(known, known_end, checkpointed.max(self.segment.header.base_offset));
+        let (journal, neighbours) = (self.source.journal(), &self.segment.neighbours);
+        Ok(neighbours.find_markers(journal, search, new.segment.segment(), &new.lost).await?)
+    }
+
+    /// What only the operator may give up. Without files, the lost batches were read, and fail their checks.
+    async fn loss(
+        &self,
+        lost: &[LostRange],
+        markers: &Markers,
+        mut gaps: Vec<Gap>,
+        watch: &ReadWatch,
+    ) -> Result<Loss, IoError> {
+        if lost.is_empty() {
+            return Ok(Loss::default());
+        }
+        // A file may also have vanished during the scan.
+        gaps.extend(self.gaps().await?);
+        // A hole at the end of a short file has no bytes.
+        let has_hole = |(_, gap): &Gap| {
+            lost.iter().any(|it| {
+                it.positions.start < gap.end && gap.start <= it.positions.end - u64::from(it.size.is_some())
+            })
+        };
+        let mut files = self.unreadable(watch);
+        let is_readable = |it: &MissingFile| files.iter().all(|other| other.path != it.path);
+        let short: Vec<_> =
+            gaps.into_iter().filter(has_hole).map(|(file, _)| file).filter(is_readable).collect();
+        let unread = self.segment.recovery.as_ref().map_or(&[][..], |it| &it.unread);
+        files.extend(short.into_iter().chain(unread.iter().cloned()));
+        if !markers.in_doubt.is_empty() {
+            files.push(MissingFile { path: self.path().to_owned(), awaited: Awaited::Marker });
+        }
+        let offsets = lost.iter().map(|it| &it.offsets).chain(&markers.in_doubt).cloned().collect();
+        Ok(Loss { files, offsets, needs_replay: !unread.is_empty() })
+    }
+
+    /// The files of this segment of which a read has failed.
+    fn unreadable(&self, watch: &ReadWatch) -> Vec<MissingFile> {
+        let own = self.source.files();
+        // The segment's file may still be open under the name with which it was written.
+        let is_former_name = |path: &Path| {
+            [UNFINISHED_FILE_NAME, REPAIRED_FILE_NAME].iter().any(|it| self.dir().join(it) == path)
+        };
+        let has_pieces = |id| own.layout().spans().iter().any(|span| span.files().contains(&id));
+        let mut files = watch.unreadable(&|path| {
+            [self.path(), own.index().path()].contains(&path)
+                || is_former_name(path)
+                || data_file_at(path).is_some_and(has_pieces)
+        });
+        files
+            .iter_mut()
+            .filter(|it| is_former_name(&it.path))
+            .for_each(|it| self.path().clone_into(&mut it.path));
+        files
+    }
+
+    /// Makes the next attempt open a file by its name, because the operator may have replaced it by a readable copy.
+    pub(crate) fn reopen(&self, path: &Path) {
+        let own = self.source.files();
+        [own.data(), own.index()].into_iter().filter(|it| it.path() == path).for_each(|it| it.close());
+    }
+
+    /// Lets the repaired segment take the place of the old file, durably.
+    pub(crate) async fn install(&self, repaired: &RepairedSegment) -> Result<(), StorageError> {
+        let kept = repaired.lost.first().filter(|_| repaired.is_old_file_kept);
+        let keep = async || match kept {
+            Some(offsets) => {
+                self.files().rename(self.path(), &self.dir().join(loss_file_name(offsets))).await
+            }
+            None => Ok(()),
+        };
+        if repaired.segment.segment().path() == self.path() {
+            keep().await?;
+            return repaired.segment.rename_into_place().await;
+        }
+        repaired.segment.rename_into_place().await?;
+        keep().await?;
+        if kept.is_some() {
+            self.files().sync_dir(self.dir()).await?;
+        }
+        Ok(())
+    }
+
+    /// The bytes that the segment still has.
+    async fn old_bytes(&self) -> Result<SegmentSource, StorageError> {
+        let (DamagedSegment { header: own, end, .. }, mut source) = (&self.segment, self.source.clone());
         if let Some(file) = source.file().await? {
             // The batches of another partition's file would pass every check.
             if read_header(&file).await?.is_some_and(|header| header.partition != own.partition) {
@@ -277,188 +401,7 @@ impl RepairJob {
             Err(error) if is_unreadable(&error) => source = source.without_index().await?,
             checked => checked?,
         }
-        Ok(SegmentScanner::new(
-            Rc::new(source),
-            (own.base_offset, SEGMENT_HEADER_BYTES as u64),
-            end,
-            expected.clone(),
-        ))
-    }
-}
-
-/// Writes a file that records lost offsets, and returns its name. The file contains the damaged bytes, from which an
-/// operator may still recover something. An empty range stands for an unknown number of records at the end of the log.
-pub(super) async fn record_loss(
-    files: &Files,
-    dir: &Path,
-    offsets: &Range<Offset>,
-    damaged: &[u8],
-) -> Result<String, IoError> {
-    let name = loss_file_name(offsets);
-    write_whole(files, &dir.join(&name), damaged).await?.sync().await?;
-    files.sync_dir(dir).await?;
-    Ok(name)
-}
-
-impl<S: BatchSource> Rewrite<'_, S> {
-    async fn run(mut self) -> Result<RepairedSegment, RepairError> {
-        let segment = &self.job.segment;
-        loop {
-            self.copy_valid_batches().await?;
-            if segment.end.is_some() && segment.expected.has_offset_gaps && self.scanner.is_at_end() {
-                break;
-            }
-            let hole = self.scanner.skip_damage(segment.durable, segment.may_have_holes).await?;
-            let Some(hole) = hole else { break };
-            self.fill(hole).await?;
-            if hole.after.is_none() {
-                break;
-            }
-        }
-        if !self.lost.is_empty() && !self.may_lose().await? {
-            return Err(RepairError::AwaitsFiles);
-        }
-        for (offsets, damaged) in &self.lost {
-            record_loss(self.job.files(), self.job.dir(), offsets, damaged).await?;
-        }
-        let next = segment.compacted_next.unwrap_or(segment.durable).max(self.writer.next_offset());
-        let is_original = self.is_exact && next == self.writer.next_offset();
-        let finished = match segment.compacted_next {
-            None if is_original => self.writer.finish_plain().await?,
-            _ => self.writer.finish(next).await?,
-        };
-        let lost = self.lost.into_iter().map(|(offsets, _)| offsets).collect();
-        Ok(RepairedSegment { segment: finished, copied_bytes: self.copied_bytes, lost })
-    }
-
-    /// Whether the lost batches may be given up: they are damaged, or the operator has given up their files.
-    async fn may_lose(&mut self) -> Result<bool, IoError> {
-        // A file may also have vanished during the scan.
-        self.gaps.extend(self.job.gaps().await?);
-        let has_hole =
-            |(_, it): &Gap| self.holes.iter().any(|hole| hole.start < it.end && it.start < hole.end);
-        let files: Vec<_> = self.gaps.drain(..).filter(has_hole).map(|(file, _)| file).collect();
-        let offsets = self.lost.iter().map(|(offsets, _)| offsets.clone()).collect();
-        Ok(files.is_empty() || self.source.accept_or_wait(self.job, Loss { files, offsets }))
-    }
-
-    /// Copies batches, and stops at the first invalid batch. Each batch is held back until the batch after it was
-    /// checked.
-    async fn copy_valid_batches(&mut self) -> Result<(), RepairError> {
-        let mut held: Option<Bytes> = None;
-        while let Ok((_, batch)) = self.scanner.next().await? {
-            if let Some(earlier) = held.replace(batch) {
-                self.put(&earlier).await?;
-            }
-        }
-        match held {
-            Some(last) if !self.scanner.doubt_previous().await? => self.put(&last).await,
-            _ => Ok(()),
-        }
-    }
-
-    async fn put(&mut self, batch: &[u8]) -> Result<(), RepairError> {
-        let written = self.writer.put(batch).await?;
-        if written > 0 && self.source.is_stopped() { Err(RepairError::Stopped) } else { Ok(()) }
-    }
-
-    /// Writes the other replicas' batches for a damaged range, and moves the scanner past that range.
-    async fn fill(&mut self, hole: Hole) -> Result<(), RepairError> {
-        let segment = &self.job.segment;
-        let hole_end = hole.after.map(|(_, position)| position).or(segment.end);
-        let (mut next, mut position) = hole.from;
-        let (mut epoch, mut is_whole, mut is_all_dense) = (hole.epoch_before, true, true);
-        while next < hole.upto {
-            let supplied = self.source.fetch(&self.wanted(&hole, next, epoch)).await?;
-            let upto = match supplied {
-                Supplied::Batches(batches) => {
-                    for (meta, batch) in batches {
-                        is_all_dense &= is_dense(&meta) && meta.base_offset <= next;
-                        // A batch after an offset gap counts as an exact restoration only if the segment already allows
-                        // gaps.
-                        self.is_exact &= meta.base_offset == next && meta.count > 0
-                            || meta.base_offset >= next && segment.expected.has_offset_gaps;
-                        self.put(&batch).await?;
-                        self.copied_bytes += meta.bytes as u64;
-                        (next, epoch) = (meta.last_offset() + 1, meta.leader_epoch);
-                        position += meta.bytes as u64;
-                    }
-                    continue;
-                }
-                // Nothing is missing if the batches so far have filled the hole.
-                Supplied::Removed(_) if hole_end == Some(position) => break,
-                Supplied::Removed(upto) => {
-                    is_all_dense &= !segment.is_compacted || upto <= segment.log_start;
-                    upto.clamp(next + 1, hole.upto)
-                }
-                Supplied::Lost(_) if next < segment.log_start => segment.log_start.min(hole.upto),
-                Supplied::Lost(upto) => {
-                    let upto = upto.clamp(next + 1, hole.upto);
-                    let bytes = hole_end.map_or(u64::MAX, |end| end - hole.from.1).min(READ_BYTES_MAX as u64);
-                    let bytes = usize::try_from(bytes).expect("limited above");
-                    self.holes.push(hole.from.1..hole_end.unwrap_or(u64::MAX));
-                    self.lost.push((next..upto, self.scanner.read_raw(hole.from.1, bytes).await?));
-                    upto
-                }
-            };
-            is_whole = false;
-            epoch = self.put_placeholders(next..upto, epoch).await?;
-            next = upto;
-        }
-        let is_original = is_whole
-            && position > hole.from.1
-            && (hole_end == Some(position) || is_all_dense && !segment.expected.has_offset_gaps);
-        // If compaction has removed records from this log, a replica that still has them must not bring them back.
-        let fits = is_original && (!segment.is_cleaned || hole_end == Some(position));
-        let differs = !fits && (!is_all_dense || segment.is_cleaned && position > hole.from.1);
-        if differs && (self.source.has_whole_log() || segment.is_cleaned && position > hole.from.1) {
-            return Err(RepairError::NeedsWholeLog);
-        }
-        self.is_exact &= is_original && (hole.after.is_some() || hole_end.is_none_or(|end| end == position));
-        // The lengths of the restored batches show where the file continues, even if a record's payload looks like a
-        // batch.
-        let resume = if is_original { Some(position) } else { hole_end };
-        self.scanner.seek((next.max(hole.upto), resume.unwrap_or(position)));
-        Ok(())
-    }
-
-    fn wanted(&self, hole: &Hole, next: Offset, epoch: LeaderEpoch) -> Wanted<'_> {
-        let segment = &self.job.segment;
-        let after = hole.after.map(|(epoch, _)| epoch);
-        let anchor = match after {
-            _ if segment.expected.epoch_at(next).is_some() && hole.upto <= segment.expected.epochs_upto => {
-                None
-            }
-            // Two logs are equal up to a record that has the same offset and leader epoch in both.
-            Some(after) => (after != hole.epoch_before).then_some((hole.upto, after)),
-            None => (hole.epoch_before.0 >= 0).then_some((hole.from.0 - 1, hole.epoch_before)),
-        };
-        let is_first = segment.may_begin_earlier && self.writer.batch_bytes() == 0;
-        let scan = Scan {
-            next_offset: if is_first { 0 } else { next },
-            epoch,
-            epoch_max: after.unwrap_or(segment.expected.epoch_max),
-            has_offset_gaps: true,
-        };
-        Wanted { offsets: next..hole.upto, anchor, scan, expected: &segment.expected }
-    }
-
-    /// Covers offsets with batches that have no records, one for each leader epoch. Returns the last epoch.
-    async fn put_placeholders(
-        &mut self,
-        offsets: Range<Offset>,
-        mut epoch: LeaderEpoch,
-    ) -> Result<LeaderEpoch, RepairError> {
-        let expected = &self.job.segment.expected;
-        let mut from = offsets.start;
-        while from < offsets.end {
-            epoch = expected.epoch_at(from).unwrap_or(epoch.max(LeaderEpoch(0)));
-            let starts = expected.epochs.entries().iter().map(|(_, start)| *start);
-            let upto = starts.filter(|start| *start > from).fold(offsets.end, Offset::min);
-            self.put(&placeholder(from..upto, epoch)).await?;
-            from = self.writer.next_offset();
-        }
-        Ok(epoch)
+        Ok(source)
     }
 }
 
@@ -512,79 +455,9 @@ impl PartitionLog {
             may_begin_earlier: false,
             is_compacted: self.is_compacted(),
             is_cleaned: segment.base < self.first_dirty,
+            neighbours: Neighbours::of(self.segments.iter(), segment.base),
+            recovery: None,
         };
         Some(RepairJob::new(segment.source(&self.journal), damaged))
     }
-
-    /// Reads valid batches from an offset on, although the log is damaged.
-    pub(crate) fn salvage(
-        &self,
-        from: Offset,
-    ) -> impl Future<Output = Result<Salvaged, StorageError>> + use<> {
-        let (journal, segments) = (self.journal.clone(), self.segments.clone());
-        async move { salvage(&journal, segments.iter(), from).await }
-    }
-
-    /// The offset ranges that this log has lost permanently, except those whose loss files the operator has removed.
-    #[must_use]
-    pub(crate) fn lost(&self) -> &[Range<Offset>] {
-        &self.lost
-    }
-
-    pub(crate) fn note_lost(&mut self, lost: &[Range<Offset>]) {
-        self.lost.retain(|offsets| !lost.contains(offsets));
-        self.lost.extend_from_slice(lost);
-    }
-}
-
-/// The result of reading a damaged log from some offset on, for the repair of another replica.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Salvaged {
-    Batches(Bytes),
-    /// The records below this offset are damaged.
-    Damaged(Offset),
-    /// The log ends before the offset.
-    Absent,
-}
-
-/// Reads batches from the segments of a log that is damaged itself. Replicas with damage in different places can then
-/// repair each other.
-///
-/// # Errors
-/// A file operation fails for another reason than damage.
-pub(super) async fn salvage<'a>(
-    journal: &Rc<Journal>,
-    segments: impl Iterator<Item = &'a Segment>,
-    from: Offset,
-) -> Result<Salvaged, StorageError> {
-    let segments: Vec<_> = segments.filter(|segment| segment.batch_bytes() > 0).collect();
-    let later = segments.partition_point(|segment| segment.base <= from);
-    let limit = segments.get(later).map_or(Offset::MAX, |segment| segment.base);
-    let rest = if limit == Offset::MAX { Salvaged::Absent } else { Salvaged::Damaged(limit) };
-    let Some(segment) = later.checked_sub(1).map(|index| segments[index]) else { return Ok(rest) };
-    let mut source = segment.source(journal);
-    let start = match source.find(&|it| it.offset <= from).await {
-        Err(error) if is_unreadable(&error) => None,
-        found => Some(found?),
-    };
-    if start.is_none() {
-        source = source.without_index().await?;
-    }
-    let IndexEntry { offset, position, .. } = start.unwrap_or(IndexEntry::start(segment.base));
-    let expected = Expected::anything(segment.may_have_offset_gaps(), limit);
-    let mut scanner = SegmentScanner::new(Rc::new(source), (offset, position), segment.durable.end, expected);
-    let mut batches = Vec::new();
-    while batches.len() < READ_BYTES_MAX {
-        match scanner.next().await? {
-            Ok((meta, batch)) if meta.last_offset() >= from => batches.extend_from_slice(&batch),
-            Ok(_) => {}
-            Err(_) if !batches.is_empty() => break,
-            Err(_) => match scanner.skip_damage(0, true).await? {
-                Some(hole) if hole.upto > from => return Ok(Salvaged::Damaged(hole.upto)),
-                Some(Hole { after: Some(_), .. }) => {}
-                _ => return Ok(rest),
-            },
-        }
-    }
-    Ok(Salvaged::Batches(batches.into()))
 }

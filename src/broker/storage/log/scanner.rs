@@ -2,6 +2,7 @@
 //! the scrubber and repairs use it. Its reads bypass the cache, because no client is likely to need the records soon.
 
 use super::StorageError;
+use crate::read_errors::is_unreadable;
 use crate::source::ByteSource;
 use bytes::{Buf, Bytes, BytesMut};
 use ringlog_base::limits::{
@@ -24,12 +25,6 @@ const MAGIC_AT: usize = 16;
 /// In the search for a valid batch after damage, a candidate's offset may be at most this far beyond the expected
 /// offset.
 const SEARCHED_OFFSETS: i64 = 1 << 40;
-
-/// Whether an error says that the data can't be read, and not that the machine is in trouble: EIO, ENODATA, EBADMSG,
-/// EILSEQ or EUCLEAN, with which Linux reports bad sectors and failed checksums of devices and file systems.
-pub(crate) fn is_unreadable(error: &IoError) -> bool {
-    matches!(error, IoError::Failed { operation: "read" | "open", code: 5 | 61 | 74 | 84 | 117, .. })
-}
 
 /// Opens a file. `None` if it is missing or unreadable.
 pub(crate) async fn open_if_present(files: &Files, path: &Path) -> Result<Option<File>, IoError> {
@@ -151,6 +146,10 @@ impl SegmentScanner {
     /// Whether everything up to the end was scanned.
     pub(super) fn is_at_end(&self) -> bool {
         self.position >= self.end
+    }
+
+    pub(super) fn has_met_unreadable(&self) -> bool {
+        !self.unreadable.is_empty()
     }
 
     /// Returns the number of bytes read from the file since the last call.

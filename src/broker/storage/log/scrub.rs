@@ -3,9 +3,10 @@
 
 use super::checkpoint::read_checkpoint;
 use super::reader::SegmentReader;
-use super::scanner::{SegmentScanner, is_unreadable, read_header};
+use super::scanner::{SegmentScanner, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::read_errors::is_unreadable;
 use crate::source::SegmentSource;
 use crate::status::Work;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
@@ -76,7 +77,11 @@ impl SegmentCheck {
             scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
             memory.release();
             let read = scanner.take_bytes_read();
-            if read > 0 && !pace(read, source.take_journal_reads().max(1)).await {
+            // A pause for the time of failed reads would only delay the report of the damage.
+            if read > 0
+                && !scanner.has_met_unreadable()
+                && !pace(read, source.take_journal_reads().max(1)).await
+            {
                 break;
             }
         }

@@ -7,6 +7,7 @@ use super::checkpoint::read_checkpoint;
 use super::found::LogPlace;
 use crate::files::write_at;
 use crate::journal::Journal;
+use crate::read_errors::ReadWatch;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_base::{Permit, Semaphore, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::{File, Files, IoError};
@@ -55,6 +56,8 @@ struct Notes {
     file: File,
     size: u64,
     logs: SortedMap<TopicPartition, NotedLog>,
+    /// What the pass couldn't read may belong to any of the logs.
+    failed_reads: ReadWatch,
 }
 
 impl Notes {
@@ -70,7 +73,7 @@ impl Notes {
         let path = (!logs.is_empty()).then(|| place.dir.join(UNFINISHED_FILE_NAME))?;
         let file = files.create(&path).await.ok()?;
         files.remove(&path).await.ok()?;
-        Some(Notes { file, size: 0, logs })
+        Some(Notes { file, size: 0, logs, failed_reads: ReadWatch::default() })
     }
 
     async fn write(&mut self, files: &Files, key: TopicPartition) -> Result<(), IoError> {
@@ -88,6 +91,7 @@ impl Notes {
             PieceNotes::decode(&self.file.read(position, len).await.ok()?, (key, &mut log), &exists).ok()?;
         }
         PieceNotes::decode(&noted.newest.take().into(), (key, &mut log), &exists).ok()?;
+        journal.read_errors.repeat(&self.failed_reads);
         Some(log)
     }
 }
@@ -116,7 +120,12 @@ pub(super) async fn search(
         Some(log) => log,
         None => {
             notes = Notes::begin(journal, place).await;
-            pass(journal, place.key, &mut notes).await?
+            let watch = journal.read_errors.watch();
+            let log = pass(journal, place.key, &mut notes).await?;
+            if let Some(notes) = &mut notes {
+                notes.failed_reads = watch.end();
+            }
+            log
         }
     };
     searches.notes.replace(notes.filter(|it| !it.logs.is_empty()));

@@ -1,11 +1,13 @@
 //! Sorting: copies stretches of a log's spans from the journal to its segment files, at their positions. A piece that the
-//! journal has lost is zeros in the file too, and a repair mends it.
+//! journal has lost is zeros in the file too, and a repair mends it. A read error ends the work on its span instead,
+//! because the zeros could replace the only intact copy.
 
 use super::missing::is_file_short;
-use super::scanner::{is_unreadable, read_header};
+use super::scanner::read_header;
 use super::segment::{Segment, write_header};
 use super::{PartitionLog, StorageError};
-use crate::journal::Journal;
+use crate::journal::{Journal, may_concern};
+use crate::read_errors::is_unreadable;
 use crate::source::SegmentSource;
 use crate::status::{Claim, Work};
 use ringlog_base::join_all;
@@ -47,6 +49,7 @@ struct SpanSort {
     stretch: Option<(Sorted, u64)>,
     /// The first position that couldn't be read.
     damaged_at: Option<u64>,
+    skips_unreadable: bool,
 }
 
 impl SpanSort {
@@ -109,10 +112,16 @@ impl SpanSort {
         let mut buf = self.source.journal().files.alloc(size);
         let (bytes, padding) = buf.bytes_mut().split_at_mut(len);
         padding.fill(0);
+        let watch = self.source.journal().read_errors.watch();
         let reads = match self.fill(at, bytes).await {
-            Err(error) if is_unreadable(&error) => self.fill_by_parts(at, bytes).await?,
+            Err(error) if is_unreadable(&error) && self.skips_unreadable => {
+                self.fill_by_parts(at, bytes).await?
+            }
             outcome => outcome?,
         };
+        if self.damaged_at.is_some() && !self.skips_unreadable {
+            watch.check(&|path| may_concern(self.source.files().dir(), path))?;
+        }
         let file = self.source.files().data().get_or_create(&self.source.journal().files).await?;
         file.write(at, &buf.seal(size)).await?;
         Ok(SortStep { bytes: size, operations: reads + 1 })
@@ -183,6 +192,7 @@ impl SortJob {
                     durable,
                     stretch: None,
                     damaged_at: None,
+                    skips_unreadable: false,
                 });
             }
         }
@@ -193,6 +203,11 @@ impl SortJob {
             has_new_file: false,
             _claim: claim,
         })
+    }
+
+    /// Lets the job write zeros for what it can't read.
+    pub(crate) fn skip_unreadable(&mut self) {
+        self.spans.iter_mut().for_each(|it| it.skips_unreadable = true);
     }
 
     /// Makes one write of at most `step_bytes`, a multiple of the block size. `None` if all is written.
@@ -256,7 +271,7 @@ impl SortJob {
     }
 
     /// Whether the job has found the stretches of all its spans.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.spans.iter().all(|it| it.stretch.is_some() || it.damaged_at.is_none())
     }
 

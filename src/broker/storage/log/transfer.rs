@@ -5,11 +5,12 @@
 //! original. A segment that was deleted, truncated or rewritten meanwhile is a new segment, and is copied again.
 
 use super::checkpoint::CheckpointJob;
+use super::loss::copy_readable;
 use super::reader::SegmentReader;
 use super::scanner::SegmentScanner;
 use super::segment::write_header;
 use super::{PartitionLog, StorageError};
-use crate::files::{read_whole, remove_if_exists, write_at, write_whole};
+use crate::files::{remove_if_exists, write_at};
 use crate::journal::Journal;
 use crate::source::SegmentSource;
 use crate::status::Work;
@@ -19,7 +20,6 @@ use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError, World, resize_work_memory};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, SegmentInfo};
-use ringlog_log::damage::loss_file_name;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::{Layout, OffsetPosition, PAGE_BYTES, PageId};
 use ringlog_log::producers::ProducerStates;
@@ -81,7 +81,7 @@ impl PartitionLog {
             let (reader, source) = (SegmentReader::of(segment, self), segment.source(&self.journal));
             Some(Original { header: SegmentHeader { compacted, ..segment.header() }, info, reader, source })
         };
-        let losses = self.lost.iter().map(|offsets| self.dir.join(loss_file_name(offsets)));
+        let losses = self.loss_files().into_iter();
         let notes = losses.chain(self.cut_epoch.map(|epoch| self.cut_note(epoch))).collect();
         Snapshot {
             segments: self.segments.iter().map_while(original).collect(),
@@ -244,12 +244,16 @@ impl LogCopy {
         }
         for path in snapshot.notes {
             // An operator may have removed the record of a loss.
-            let content = async { read_whole(&snapshot.files.open(&path).await?).await }.await;
-            let Some(name) = path.file_name().filter(|_| !matches!(content, Err(IoError::NotFound(_))))
+            let original = snapshot.files.open(&path).await;
+            let Some(name) = path.file_name().filter(|_| !matches!(original, Err(IoError::NotFound(_))))
             else {
                 continue;
             };
-            write_whole(&files, &self.dir.join(name), &content.unwrap_or_default()).await?.sync().await?;
+            let copy = files.create(&self.dir.join(name)).await?;
+            if let Ok(original) = original {
+                copy_readable(&original, &files, &copy).await?;
+            }
+            copy.sync().await?;
         }
         Ok(())
     }

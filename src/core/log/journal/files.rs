@@ -79,6 +79,10 @@ impl ChainHead {
     /// fingerprint, and so reports the loss in its own way.
     pub const LACKS_FILES: u32 = 0xffff_0000;
 
+    /// This value of `reported` says that the head and all files of the chain's shard were missing, so that not even the
+    /// chain's start is known.
+    pub const LACKS_HEAD: u32 = u32::MAX;
+
     /// Whether the chain's end is still unknown, because a file that returns may have entries after `durable`.
     #[must_use]
     pub fn lacks_files(&self) -> bool {

@@ -349,8 +349,7 @@ impl SpacePlanner {
         } else if let Some(first) = overdue {
             Some(round(first, Pace::Needed, &is_overdue))
         } else if now.traffic.has_spare_time && !awaits_turn && now.free_bytes >= 2 * limits.file_bytes {
-            near_round(limits, now, &all)
-                .or_else(|| self.light_round(limits, now, &all, live_bytes, dead.logs))
+            self.light_round(limits, now, &all, live_bytes, dead.logs)
                 .or_else(|| self.crowded_file(&all).map(|found| reclaim(found, Pace::Spare)))
         } else {
             None
@@ -367,12 +366,8 @@ impl SpacePlanner {
                 && it.file.erase_by_ms.is_some();
             let is_in_the_way =
                 is_short && it.live_percent() <= LIVE_PERCENT_MAX && !(is_new(it) && plan.round.is_some());
-            if it.is_open()
-                && (is_wanted
-                    || is_overdue(it)
-                    || is_in_the_way
-                    || (is_old && (now.now >= self.light_from || it.is_deadline_near(now))))
-            {
+            let may_erase = now.now >= self.light_from || it.is_deadline_near(now);
+            if it.is_open() && (is_wanted || is_overdue(it) || is_in_the_way || (is_old && may_erase)) {
                 plan.close.push(it.file.id.chain);
             }
             plan.release(*it, is_short);
@@ -445,6 +440,9 @@ impl SpacePlanner {
         live_bytes: u64,
         logs: u32,
     ) -> Option<Round> {
+        if let Some(round) = near_round(limits, now, all) {
+            return Some(round);
+        }
         if now.now < self.light_from || now.tiered_bytes > live_bytes / 2 {
             return None;
         }

@@ -171,7 +171,7 @@ impl CompactionWriter {
 }
 
 impl CompactedSegment {
-    pub(super) fn segment(&self) -> &Segment {
+    pub(in crate::log) fn segment(&self) -> &Segment {
         &self.segment
     }
 

@@ -13,14 +13,17 @@ mod one_segment;
 use super::checkpoint::{CheckpointJob, Checkpointed};
 use super::create::{create_durable_dir, create_whole_dir};
 use super::found::{FoundLog, FoundSegment, LogPlace, parse_durable_note, write_durable_note};
+use super::loss::record_lost_end;
+use super::markers::Neighbours;
 use super::reindex::REBUILT_EXTENSION;
-use super::repair::{DamagedSegment, REPAIRED_FILE_NAME, RepairJob, record_loss};
+use super::repair::{DamagedSegment, PartialRecovery, REPAIRED_FILE_NAME, RepairJob};
 use super::scanner::Expected;
 use super::segment::Segment;
 use super::truncate::{parse_cut_note, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
-use crate::files::remove_if_exists;
-use crate::journal::{Holds, Journal, LOST_FILE_NAME};
+use crate::files::{Awaited, MissingFile, remove_if_exists};
+use crate::journal::{Holds, Journal, LOST_FILE_NAME, data_file_at, may_concern};
+use crate::read_errors::ReadWatch;
 use crate::status::LogStatus;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset};
@@ -32,6 +35,7 @@ use ringlog_log::segment::{SegmentHeader, UNFINISHED_FILE_NAME};
 use ringlog_log::state::RecoveredState;
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::path::Path;
 use std::rc::Rc;
 
 /// The log to open, and what is known about it.
@@ -43,8 +47,12 @@ pub(crate) struct OpenLog<'a> {
     pub epoch_max: LeaderEpoch,
     /// Whether no other replica is known to have all acknowledged records.
     pub is_last_replica: bool,
-    /// A file that the start had to read is missing, and the log stays closed if it may have records there.
-    pub awaits_files: bool,
+    /// The partition has no other replica. The log then stays closed for the files that it may need.
+    pub is_only_copy: bool,
+    /// The files that the start had to read, and couldn't.
+    pub unreplayed: &'a [MissingFile],
+    /// Whether the operator has given up some files.
+    pub is_given_up: &'a dyn Fn(&[MissingFile]) -> bool,
     /// No other replica exists, and the operator hasn't given up the log's directory.
     pub(crate) awaits_dir: bool,
     /// The cluster counts on this replica to have all acknowledged records.
@@ -55,6 +63,20 @@ pub(crate) struct OpenLog<'a> {
     pub has_dir: bool,
     /// The generation for a new log, if the journal may have pieces of an earlier log of the same partition.
     pub generation: Option<Generation>,
+}
+
+impl OpenLog<'_> {
+    /// The last complete replica waits for reads too, because the others may lack acknowledged records.
+    fn awaits(&self, files: &[MissingFile]) -> bool {
+        let has_read = || files.iter().any(|it| matches!(it.awaited, Awaited::Read(_)));
+        (self.is_only_copy || (self.is_last_replica && has_read())) && !(self.is_given_up)(files)
+    }
+
+    /// Call this before a step that takes unread bytes for absent.
+    fn require_reads(&self, watch: &ReadWatch, matters: &dyn Fn(&Path) -> bool) -> Result<(), NotRecovered> {
+        let files = watch.unreadable(matters);
+        if self.awaits(&files) { Err(NotRecovered::AwaitsReads(files)) } else { Ok(()) }
+    }
 }
 
 /// A log, and the initial state of its replica.
@@ -71,6 +93,8 @@ pub(crate) enum NotRecovered {
     NeedsRepair(Box<RepairJob>),
     /// A missing file of the journal may have records that the checkpoint doesn't cover.
     AwaitsFiles,
+    /// Only these files can tell what the log has, and their reads fail.
+    AwaitsReads(Vec<MissingFile>),
     /// The directory is missing, although the log has had records.
     AwaitsDir,
     /// `Corrupt` means that it is unknown what the log lacks, and another replica is complete. Otherwise a file can't be
@@ -90,7 +114,9 @@ struct Recovery<'a> {
     files: &'a Files,
     open: OpenLog<'a>,
     found: FoundLog,
-    /// The end of the segments that were recovered so far.
+    watch: ReadWatch,
+    /// The segments that were recovered so far, and their end.
+    segments: VecDeque<Segment>,
     next_offset: Offset,
     state: RecoveredState,
     /// The journal or the directory was lost, and may have had records of this log.
@@ -105,11 +131,14 @@ impl PartitionLog {
         journal: &Rc<Journal>,
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog, NotRecovered> {
-        let (files, place) = (&journal.files, open.place);
+        let (files, place, watch) = (&journal.files, open.place, journal.read_errors.watch());
         let found = FoundLog::begin(journal, place, list_log_dir(journal, &open).await?).await?;
+        // The other files have all batches, so an unreadable checkpoint is worth a wait only without other replicas.
+        open.require_reads(&watch, &|path| open.is_only_copy && path.starts_with(place.dir))?;
+        let watch = journal.read_errors.watch();
         let corrupt = |name| StorageError::Corrupt { path: place.dir.join(name), position: 0 };
         let has_lost_records = found.names.iter().any(|name| name.starts_with(LOST_FILE_NAME));
-        if open.awaits_files && (has_lost_records || found.has_lost_checkpoint) {
+        if open.awaits(open.unreplayed) && (has_lost_records || found.has_lost_checkpoint) {
             return Err(NotRecovered::AwaitsFiles);
         }
         if found.has_lost_checkpoint && !open.is_last_replica {
@@ -122,14 +151,25 @@ impl PartitionLog {
         let tolerated = (found.has_lost_checkpoint.then(|| corrupt(CHECKPOINT_FILE_NAME)))
             .or(has_lost_records.then(|| corrupt(LOST_FILE_NAME)));
         let found = found.with_segments(journal, place).await?;
+        open.require_reads(&watch, &|path| found.has_lost_checkpoint && may_concern(place.dir, path))?;
         let Checkpoint { log_start, local_start, producers, epochs, .. } = found.checkpoint.clone();
         let state = RecoveredState { log_start, producers, epochs, ..RecoveredState::default() };
         let (next_offset, is_dir_synced) = (local_start, open.is_synced || place.was_clean);
-        let mut recovery =
-            Recovery { journal, files, open, found, next_offset, state, has_lost_records, is_dir_synced };
+        let mut recovery = Recovery {
+            journal,
+            files,
+            open,
+            found,
+            watch,
+            segments: VecDeque::new(),
+            next_offset,
+            state,
+            has_lost_records,
+            is_dir_synced,
+        };
         let has_inherited = recovery.found.segments.iter().any(|it| !it.pieces.is_empty());
-        let segments = recovery.run().await?;
-        Ok(RecoveredLog { tolerated, ..recovery.finish(segments, has_inherited) })
+        recovery.run().await?;
+        Ok(RecoveredLog { tolerated, ..recovery.finish(has_inherited) })
     }
 }
 
@@ -141,15 +181,16 @@ async fn list_log_dir(journal: &Journal, open: &OpenLog<'_>) -> Result<Vec<Strin
         listed => return Ok(listed?),
     }
     let had_records = journaled.is_some() || journal.receipts.of(key).is_some();
-    if had_records && open.awaits_dir {
+    // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
+    let is_loss = open.is_relied_on && (was_clean || had_records);
+    if (had_records || is_loss) && open.awaits_dir {
         return Err(NotRecovered::AwaitsDir);
     }
     if had_records {
         // Only the checkpoint knew which files have the log's batches, and these have to be erased.
         journal.released.add_files(journal.inherited().files().iter().map(|it| it.id()));
     }
-    // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
-    let marker = (open.is_relied_on && (was_clean || had_records)).then_some(LOST_FILE_NAME);
+    let marker = is_loss.then_some(LOST_FILE_NAME);
     match marker.is_some() || open.generation.is_some() {
         true => create_whole_dir(files, open.place, open.generation.unwrap_or_default(), marker).await?,
         false => create_durable_dir(files, dir).await?,
@@ -158,11 +199,11 @@ async fn list_log_dir(journal: &Journal, open: &OpenLog<'_>) -> Result<Vec<Strin
 }
 
 impl Recovery<'_> {
-    async fn run(&mut self) -> Result<VecDeque<Segment>, NotRecovered> {
+    async fn run(&mut self) -> Result<(), NotRecovered> {
         let dir = self.open.place.dir;
         self.remove_leftovers().await?;
-        let segments = match self.recover_segments().await {
-            Err(NotRecovered::NeedsRepair(_)) if self.open.awaits_files => {
+        match self.recover_segments().await {
+            Err(NotRecovered::NeedsRepair(_)) if self.open.awaits(self.open.unreplayed) => {
                 return Err(NotRecovered::AwaitsFiles);
             }
             Err(error @ NotRecovered::NeedsRepair(_)) => {
@@ -171,14 +212,14 @@ impl Recovery<'_> {
                 return Err(error);
             }
             outcome => outcome?,
-        };
+        }
         // Only the checkpoint knows the end of a log whose records have all expired.
         let has_lost_end = self.has_lost_records || (self.found.has_lost_checkpoint && self.next_offset == 0);
         if has_lost_end && self.open.is_last_replica && self.open.is_relied_on {
             // Nothing says how many records are missing, and no other replica has them.
             let (partition, end) = (self.open.place.key, self.next_offset);
             tracing::error!(%partition, end, "a log may have lost its end: the offsets from there on are given out again");
-            let name = record_loss(self.files, dir, &(self.next_offset..self.next_offset), &[]).await?;
+            let name = record_lost_end(self.files, dir, end).await?;
             self.found.names.push(name);
         }
         for name in self.found.names.clone() {
@@ -189,7 +230,12 @@ impl Recovery<'_> {
         if !self.is_dir_synced {
             self.files.sync_dir(dir).await?;
         }
-        Ok(segments)
+        Ok(())
+    }
+
+    /// Call this before bytes are cut off the log's files as an interrupted write.
+    fn require_reads(&self) -> Result<(), NotRecovered> {
+        self.open.require_reads(&self.watch, &|path| path.starts_with(self.open.place.dir))
     }
 
     /// Removes the files that an interrupted deletion, compaction, repair or truncation has left.
@@ -220,9 +266,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    async fn recover_segments(&mut self) -> Result<VecDeque<Segment>, NotRecovered> {
-        let (mut found, mut segments) =
-            (VecDeque::from(std::mem::take(&mut self.found.segments)), VecDeque::new());
+    async fn recover_segments(&mut self) -> Result<(), NotRecovered> {
+        let mut found = VecDeque::from(std::mem::take(&mut self.found.segments));
         if let Some(first) = found.front().map(|first| first.segment.base) {
             if first > self.next_offset && !self.found.has_lost_checkpoint {
                 // Segments are deleted only after a checkpoint has moved the log start offset.
@@ -241,6 +286,7 @@ impl Recovery<'_> {
             let Some(mut segment) =
                 self.recover_segment(it, found.front().map(|next| next.segment.base)).await?
             else {
+                self.require_reads()?;
                 // Remove the newest first, so that no segment seems to be missing after a crash.
                 for path in found.iter().rev().flat_map(|later| later.segment.paths()).chain(paths) {
                     remove_if_exists(self.files, &path).await?;
@@ -253,15 +299,20 @@ impl Recovery<'_> {
                 segment.damaged_at = Some(0);
             }
             self.next_offset = segment.next;
-            segments.push_back(segment);
+            self.segments.push_back(segment);
         }
         if self.next_offset < self.found.durable {
             return Err(self.missing_segment(self.found.durable, Offset::MAX));
         }
-        if !segments.back().is_some_and(|last| last.layout().is_stored()) {
-            segments.push_back(self.empty_segment());
+        let open: Offset = self.state.producers.describe().map(|it| Offset::from(it.open_offset >= 0)).sum();
+        if self.has_lost_records && self.open.is_only_copy && open > 0 {
+            // The lost end may have had a marker for each open transaction, which no coordinator would send again.
+            return Err(self.missing_segment(self.next_offset + open, Offset::MAX));
         }
-        Ok(segments)
+        if !self.segments.back().is_some_and(|last| last.layout().is_stored()) {
+            self.segments.push_back(self.empty_segment());
+        }
+        Ok(())
     }
 
     /// An empty segment after the segments that were recovered so far.
@@ -289,6 +340,12 @@ impl Recovery<'_> {
 
     /// The error for a segment that once had the batches below `durable`, and ends before `limit`.
     fn needs_repair(&self, segment: &Segment, durable: Offset, limit: Offset) -> NotRecovered {
+        let checkpointed = self.found.checkpoint.durable;
+        let (end, mut unread) = (checkpointed.max(self.next_offset), self.open.unreplayed.to_vec());
+        let is_searched = |path: &Path| self.found.has_lost_checkpoint && data_file_at(path).is_some();
+        unread.extend(self.watch.unreadable(&is_searched));
+        let recovery =
+            PartialRecovery { producers: self.state.producers.as_of(end), end, checkpointed, unread };
         let damaged = DamagedSegment {
             position: if segment.is_empty() { 0 } else { segment.end },
             header: segment.header(),
@@ -302,6 +359,8 @@ impl Recovery<'_> {
             may_begin_earlier: segment.base == self.found.checkpoint.local_start,
             is_compacted: self.open.conf.compaction.is_some(),
             is_cleaned: segment.base < self.found.checkpoint.first_dirty,
+            neighbours: Neighbours::of(self.segments.iter(), segment.base),
+            recovery: Some(Rc::new(recovery)),
         };
         NotRecovered::NeedsRepair(Box::new(RepairJob::new(segment.source(self.journal), damaged)))
     }
@@ -316,7 +375,7 @@ impl Recovery<'_> {
         remove_if_exists(self.files, &self.open.place.dir.join(name)).await
     }
 
-    fn finish(mut self, segments: VecDeque<Segment>, has_inherited: bool) -> RecoveredLog {
+    fn finish(mut self, has_inherited: bool) -> RecoveredLog {
         let (log_end, FoundLog { checkpoint, names, .. }) = (self.next_offset, &self.found);
         self.state.log_end = log_end;
         self.state.log_start = self.state.log_start.min(log_end);
@@ -332,7 +391,7 @@ impl Recovery<'_> {
             dir: self.open.place.dir.to_owned(),
             key: self.open.place.key,
             conf: self.open.conf,
-            segments,
+            segments: self.segments,
             log_start: self.state.log_start,
             epochs: Rc::new(RefCell::new(epochs)),
             lost: names.iter().filter_map(|name| parse_loss_file_name(name)).collect(),

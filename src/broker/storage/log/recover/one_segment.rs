@@ -71,6 +71,7 @@ impl Recovery<'_> {
         }
         let journaled: u64 = pieces.iter().map(|piece| u64::from(piece.extent.len)).sum();
         if stop == ScanStop::Invalid || size > block_ceil(segment.end) {
+            self.require_reads()?;
             // An old batch that is still valid could otherwise reappear after new batches.
             truncate_file(self.files, &file, segment.end).await?;
         } else if segment.end - checkpointed_end > journaled && !self.open.is_synced {
