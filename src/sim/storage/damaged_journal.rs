@@ -164,8 +164,11 @@ fn each_log_knows_what_the_journal_has_lost() {
             machine.model.is_alone.set(true);
             assert_eq!(machine.start_damaged().await, expected);
             assert_eq!(machine.metrics().journals_damaged_total.get(), u64::from(expected != [Whole; 3]));
-            let may_return = matches!(harm, Harm::Removed | Harm::Truncated { blocks: ..9 });
-            assert_eq!(machine.has_given_up.get(), may_return, "only a file is waited for");
+            let may_return = matches!(
+                harm,
+                Harm::Removed | Harm::Truncated { blocks: ..9 } | Harm::Unreadable { block: ..=9 }
+            );
+            assert_eq!(machine.has_given_up.get(), may_return, "only what can't be read is waited for");
             machine.go_on().await;
         });
     }

@@ -19,7 +19,7 @@ impl Machine {
     /// Waits until the scrubber has read all logs, and everything that it has found is repaired or given up.
     pub(super) async fn scrub(&self, key: TopicPartition) {
         self.begin_sorting();
-        self.exec.sleep(PATIENCE + Duration::from_secs(2)).await;
+        self.exec.sleep(PATIENCE + Duration::from_secs(4)).await;
         if self.give_up() {
             self.exec.sleep(PATIENCE).await;
         }
@@ -56,7 +56,8 @@ async fn run(machine: &Machine) -> Option<Damage> {
     let is_repaired = machine.metrics().repaired_segments_total.get() > 0;
     assert!(is_alone || machine.lost(key).is_empty(), "the other replica has everything");
     let may_return = [Damage::Truncated, Damage::Missing].contains(&damage);
-    assert_eq!(machine.has_given_up.get(), may_return && lost_bytes > 0, "only a file is waited for");
+    let is_awaited = (may_return || damage == Damage::BadSector) && lost_bytes > 0;
+    assert_eq!(machine.has_given_up.get(), is_awaited, "only what can't be read is waited for");
     if !may_return {
         let concerned = lost_bytes + machine.model.supplied_bytes.get();
         assert!(concerned <= LOST_BYTES_MAX, "only the damaged batches are concerned");

@@ -210,7 +210,7 @@ fn a_loss_in_the_journal_is_marked_durably_before_its_sign_is_cut_off() {
         machine.start_without_sorting().await;
         machine.append_to_all(3).await;
         machine.crash(false);
-        machine.disk.make_unreadable(&machine.files(".data")[0], 0..10 * BLOCK_BYTES as u64);
+        machine.overwrite(&machine.files(".data")[0], 0, &[0; 10 * BLOCK_BYTES]).await;
         machine.disk.record_steps();
         machine.start_engines().await;
         assert!(machine.disk.has_file("lost-records"));
