@@ -4,7 +4,7 @@
 //! Records count as lost only when every other replica has answered that it lacks them.
 
 use super::reader::{ReadError, Reader};
-use super::set_aside::{DAMAGED_EXTENSION, is_replica};
+use super::set_aside::is_replica;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, NodeId, Offset, Order, Origin, TopicPartition};
 use ringlog_cluster::sets_compaction;
@@ -15,7 +15,9 @@ use ringlog_shard_context::message::PeerLane;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_shard_replicas::roles::{is_last_replica, is_relied_on};
-use ringlog_storage::{Fetching, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted};
+use ringlog_storage::{
+    DAMAGED_EXTENSION, Fetching, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted,
+};
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
@@ -47,10 +49,10 @@ async fn read_range(
         }
     });
     match planned {
-        // A replica that is refetching its log may still have the batches in the renamed directory of its damaged
-        // log.
+        // A replica that is refetching its log may still have the batches in the renamed directories of its damaged
+        // logs.
         Some(Err(RangeReply::Absent)) if !is_relied_on(replicas.node(), key) => {
-            return salvage(replicas, key, Some(DAMAGED_EXTENSION), offset).await;
+            return salvage_set_aside(replicas, key, offset).await;
         }
         Some(Err(reply)) => return reply,
         Some(Ok(log)) => match reader.first_batches(key, offset.max(log.start)..log.end).await {
@@ -65,7 +67,7 @@ async fn read_range(
             return if is_gone { RangeReply::Absent } else { RangeReply::Unavailable };
         }
     }
-    salvage(replicas, key, None, offset).await
+    salvage(replicas, key, None, offset).await.unwrap_or(RangeReply::Damaged(Offset::MAX))
 }
 
 /// The reply of a copy with the offsets `held`, whose first batches from `offset` on were read.
@@ -78,21 +80,35 @@ fn range_reply(batches: Option<Bytes>, offset: Offset, held: Range<Offset>) -> R
     }
 }
 
+/// Asks the damaged logs in the order of their numbers (`set_aside_numbered`).
+async fn salvage_set_aside(replicas: &Replicas, key: TopicPartition, offset: Offset) -> RangeReply {
+    let (mut reason, mut number, mut upto) = (DAMAGED_EXTENSION.to_owned(), 1_u64, Offset::MAX);
+    loop {
+        match salvage(replicas, key, Some(&reason), offset).await {
+            Some(RangeReply::Damaged(end)) => upto = upto.min(end),
+            Some(reply) => return reply,
+            None => return RangeReply::Damaged(upto),
+        }
+        number += 1;
+        reason = format!("{DAMAGED_EXTENSION}-{number}");
+    }
+}
+
+/// `None` if the log has no directory.
 async fn salvage(
     replicas: &Replicas,
     key: TopicPartition,
     set_aside_for: Option<&str>,
     offset: Offset,
-) -> RangeReply {
-    match replicas.storage().of(key).salvage(key, set_aside_for, offset).await {
+) -> Option<RangeReply> {
+    Some(match replicas.storage().of(key).salvage(key, set_aside_for, offset).await {
         Ok(Salvaged::Batches(batches)) => RangeReply::Batches(batches),
         Ok(Salvaged::Damaged(upto)) => RangeReply::Damaged(upto),
         // This log is damaged, so its end says nothing about what is committed.
-        Ok(Salvaged::Absent) | Err(StorageError::Io(IoError::NotFound(_))) => {
-            RangeReply::Damaged(Offset::MAX)
-        }
+        Ok(Salvaged::Absent) => RangeReply::Damaged(Offset::MAX),
+        Err(StorageError::Io(IoError::NotFound(_))) => return None,
         Err(_) => RangeReply::Unavailable,
-    }
+    })
 }
 
 /// The replicas on other brokers, and the object store, as the source of repairs.

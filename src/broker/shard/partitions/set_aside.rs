@@ -4,13 +4,11 @@
 use ringlog_base::{LeaderEpoch, NodeId, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
 use ringlog_shard_replicas::Replicas;
-
-/// The extension that is added to the directory of a damaged log when an empty log replaces it.
-pub(super) const DAMAGED_EXTENSION: &str = "damaged";
+use ringlog_storage::DAMAGED_EXTENSION;
 
 /// Renames the directory of a damaged log. Returns whether that was possible.
 pub(super) async fn set_damaged_aside(replicas: &Replicas, key: TopicPartition) -> bool {
-    match replicas.storage().of_closed(key).await.set_aside(key, DAMAGED_EXTENSION).await {
+    match replicas.storage().of_closed(key).await.set_aside_numbered(key, DAMAGED_EXTENSION).await {
         Ok(kept) => {
             let name = replicas.node().name_of(key);
             tracing::warn!(partition = %name, kept = %kept.display(), "set a damaged log aside to fetch it again");
