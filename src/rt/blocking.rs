@@ -13,6 +13,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::task::{Poll, Waker};
 
 type Job = Box<dyn FnOnce() + Send>;
+/// Takes jobs for a helper thread from any thread.
+pub(super) type JobQueue = Sender<Job>;
 type CallResult = Box<dyn Any + Send>;
 
 /// A shard's handle on one helper thread. The thread starts with the first call and ends with the shard.
@@ -114,10 +116,14 @@ impl BlockingThread {
 
     /// Queues a job on the helper thread without waiting for it.
     pub(super) fn queue(&self, job: Job) {
-        let mut jobs = self.jobs.borrow_mut();
-        let sender = jobs.get_or_insert_with(|| start_thread(self.thread_name, self.has_low_priority));
         // Sending fails only if the helper thread panicked, which aborts the process.
-        let _ = sender.send(job);
+        let _ = self.job_queue().send(job);
+    }
+
+    /// The helper thread lives for as long as the returned queue does.
+    pub(super) fn job_queue(&self) -> JobQueue {
+        let mut jobs = self.jobs.borrow_mut();
+        jobs.get_or_insert_with(|| start_thread(self.thread_name, self.has_low_priority)).clone()
     }
 
     /// Delivers finished calls to the tasks that wait for them; true if there were any.

@@ -50,6 +50,8 @@ pub struct RtConf {
     pub data_dir: PathBuf,
     /// Further directories, each on a disk of its own (`RtWorld::files_in`).
     pub more_dirs: Vec<PathBuf>,
+    /// The states of these directories, in the same order. With them, one that fails or hangs doesn't end the start.
+    pub dir_states: Option<std::sync::Arc<ringlog_metrics::dirs::LogDirs>>,
     /// Whether one flush covers a single file or the whole file system. `None` chooses by the type of the file system.
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
@@ -98,6 +100,7 @@ impl RtConf {
             precise_timers: false,
             data_dir: data_dir.into(),
             more_dirs: Vec::new(),
+            dir_states: None,
             flush_scope: None,
             file_memory_bytes: FILE_MEMORY_BYTES,
             prefault_bytes_max: 0,

@@ -178,7 +178,8 @@ impl Driver {
             }
             // Small sends complete during submission, so their completions are already available.
             let has_completions = self.world.ring().reap() > 0;
-            let yields = if is_busy { self.world.ring().is_flushing() } else { !has_completions };
+            let needs_threads = self.world.ring().take_file_calls() || self.world.ring().is_flushing();
+            let yields = if is_busy { needs_threads } else { !has_completions };
             if yields {
                 self.yield_processor(is_busy);
             }
@@ -188,9 +189,8 @@ impl Driver {
         self.turn_start = self.world.mono();
     }
 
-    /// Yields the processor, above all to the kernel thread that completes a flush. That thread runs on the core
-    /// that gets the disk's interrupt. On this core it might otherwise wait milliseconds, until the shard's time slice
-    /// ends.
+    /// Yields the processor, above all to the kernel's threads that begin a call on a file and that complete a flush. On
+    /// this core they might otherwise wait milliseconds, until the shard's time slice ends.
     fn yield_processor(&mut self, is_busy: bool) {
         let began = self.world.mono();
         if !is_busy || self.spin_policy.may_yield(began) {

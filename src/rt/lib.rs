@@ -9,6 +9,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `conf`, `start`, `run` | configuration; checks before the start; starting the shards and waiting for them |
+//! | `patience` | blocking work on disks that may hang, before the shards serve |
 //! | `ring_access` | whether this process may use io_uring, and why not |
 //! | `executor` | runs the tasks of a shard without io_uring |
 //! | `world`, `drive`, `spin`, `stop` | one shard's `RtWorld`; its turns, spinning, sleep and tick; stop requests |
@@ -28,6 +29,8 @@
 //!   never get to the point of parking. No task queue uses `Latency::Matters`.
 //! - A new task is queued, never run inside the call that spawns it. Every poll of a task is counted: the driver puts
 //!   the shard to sleep when a turn had none.
+//! - A shard's thread makes no system call on a file of a disk, not even `close` or a submission that io_uring would try
+//!   at once. Any of them may sleep for as long as the device hangs.
 //! - Memory blocks are dropped on the shard that allocated them; `memory::loan` ensures it.
 
 mod blocking;
@@ -45,6 +48,7 @@ mod memory;
 mod mesh;
 mod net;
 mod output;
+mod patience;
 mod private_file;
 mod ring;
 mod ring_access;
@@ -75,6 +79,7 @@ pub use net::{
     TlsSources, get_https, listen_address,
 };
 pub use output::{output_is_closed, print_line};
+pub use patience::finish_within;
 pub use private_file::{check_private, create_folder, read_private_file, write_private_file};
 pub use ring_access::{RingRefusal, check_ring_access};
 pub use run::run;

@@ -8,9 +8,10 @@
 use super::clock::ProcessClock;
 use super::conf::RtConf;
 use super::dir_lock::LOCK_FILE;
-use super::files::{Anchor, Deleter, PreparedDir};
+use super::files::{Anchor, Deleter, PreparedDir, open_dir};
 use super::memory::ArenaMap;
 use super::net::{NetLimits, TlsClientConfig};
+use super::patience::finish_within;
 use super::ring_access::RingRefusal;
 use super::stop::Stop;
 use arc_swap::ArcSwap;
@@ -18,6 +19,7 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::memory::Pool;
 use ringlog_io::FlushScope;
 use ringlog_metrics::Registry;
+use ringlog_metrics::dirs::{LogDirs, START_PATIENCE, silent_at_start};
 use std::ffi::CString;
 use std::fmt;
 use std::fs;
@@ -162,23 +164,9 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         return Err(StartError::Descriptors { limit, needed });
     }
     grow_descriptor_table(limit);
-    let prepare_dir = |path: &PathBuf| {
-        let path = if path.as_os_str().is_empty() { PathBuf::new() } else { probe_data_dir(path)? };
-        let descriptors = limit / (1 + conf.more_dirs.len() as u64);
-        Ok(PreparedDir {
-            deleter: Arc::new(Deleter::new(path.clone(), descriptors, conf.stop.clone())),
-            flush_scope: conf.flush_scope.unwrap_or_else(|| flush_scope(&path)),
-            anchor: if conf.more_dirs.is_empty() { None } else { Anchor::of(&path.join(LOCK_FILE)) },
-            path,
-        })
-    };
     Ok(PreparedConf {
         clock: ProcessClock::start(),
-        dirs: [&conf.data_dir]
-            .into_iter()
-            .chain(&conf.more_dirs)
-            .map(prepare_dir)
-            .collect::<Result<_, _>>()?,
+        dirs: prepare_dirs(conf, limit)?,
         file_memory_bytes: conf.file_memory_bytes,
         receive_memory: conf.receive_memory.clone(),
         prefault_bytes_max: conf.prefault_bytes_max,
@@ -199,6 +187,45 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         metrics: conf.metrics.clone().unwrap_or_else(|| Registry::new(conf.shards)),
         arena_map: ArenaMap::new(conf.shards),
     })
+}
+
+/// Checks the directories. One of several that fails or hangs goes offline, and gets no further calls.
+fn prepare_dirs(conf: &RtConf, descriptors: u64) -> Result<Vec<PreparedDir>, StartError> {
+    let paths: Vec<&PathBuf> = [&conf.data_dir].into_iter().chain(&conf.more_dirs).collect();
+    let (count, scope) = (paths.len() as u64, conf.flush_scope);
+    let deleter = move |path: &Path, stop| Arc::new(Deleter::new(path.to_owned(), descriptors / count, stop));
+    let prepare = move |path: &Path, stop| {
+        let path = if path.as_os_str().is_empty() { PathBuf::new() } else { probe_data_dir(path)? };
+        Ok::<_, StartError>(PreparedDir {
+            root: open_dir(&path).ok().map(Arc::new),
+            deleter: deleter(&path, stop),
+            flush_scope: scope.unwrap_or_else(|| flush_scope(&path)),
+            anchor: if count == 1 { None } else { Anchor::of(&path.join(LOCK_FILE)) },
+            path,
+        })
+    };
+    let Some(states) = conf.dir_states.as_deref().filter(|_| count > 1).map(LogDirs::all) else {
+        return paths.into_iter().map(|path| prepare(path, conf.stop.clone())).collect();
+    };
+    let work = paths.iter().zip(states).map(|(path, state)| {
+        let (path, stop, failure) = ((*path).clone(), conf.stop.clone(), state.failure().map(str::to_owned));
+        move || failure.map_or_else(|| prepare(&path, stop).map_err(|error| error.to_string()), Err)
+    });
+    let outcomes = finish_within(START_PATIENCE, work).into_iter().zip(paths.iter().zip(states));
+    let or_offline = outcomes.map(|(outcome, (path, state))| {
+        outcome.unwrap_or_else(|| Err(silent_at_start())).unwrap_or_else(|why| {
+            state.fail(why);
+            let (path, deleter) = ((*path).clone(), deleter(path, conf.stop.clone()));
+            PreparedDir {
+                path,
+                root: None,
+                flush_scope: FlushScope::File,
+                deleter,
+                anchor: Some(Anchor::Lost),
+            }
+        })
+    });
+    Ok(or_offline.collect())
 }
 
 /// The processors that this process may use, in ascending order.

@@ -20,6 +20,15 @@ use std::time::Duration;
 /// At most this many directories are remembered for replicas that the broker doesn't have yet.
 const WISHES_MAX: usize = 10_000;
 
+/// One of several directories that doesn't answer for this long during the start is offline.
+pub const START_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Why such a directory is offline.
+#[must_use]
+pub fn silent_at_start() -> String {
+    format!("it hasn't answered within {START_PATIENCE:?}")
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DirState {
     #[default]

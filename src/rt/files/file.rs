@@ -1,8 +1,9 @@
 //! An open file with direct I/O.
 
 use super::error::{FileOperation, from_code, from_std};
-use super::{DirectFiles, buf::block_of, names};
+use super::{Descriptor, DirectFiles, buf::block_of, names};
 use crate::memory::Block;
+use crate::ring::Target;
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
 use ringlog_io::{IoError, OpenFile, SealedBuf};
@@ -10,15 +11,15 @@ use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// An open file of one shard. Dropping it closes the file on the blocking thread, because closing a deleted
-/// file may free its disk blocks, which takes long.
+/// An open file of one shard.
 pub(super) struct DirectFile {
     files: DirectFiles,
-    /// `None` only while dropping. Operations in flight hold references of their own.
-    file: Option<Rc<OwnedFd>>,
+    /// Operations in flight hold references of their own.
+    file: Arc<Descriptor>,
     path: PathBuf,
 }
 
@@ -42,24 +43,18 @@ impl BlockSpan {
 }
 
 impl DirectFile {
-    pub(super) fn new(files: DirectFiles, file: OwnedFd, path: PathBuf) -> Self {
-        DirectFile { files, file: Some(Rc::new(file)), path }
+    pub(super) fn new(files: DirectFiles, file: Arc<Descriptor>, path: PathBuf) -> Self {
+        DirectFile { files, file, path }
     }
 
-    fn fd(&self) -> &Rc<OwnedFd> {
-        self.file.as_ref().expect("only drop takes the descriptor")
-    }
-
-    /// Runs an operation on a duplicate of the descriptor on the blocking thread.
-    async fn run_blocking(
+    /// Runs an operation on the blocking thread.
+    async fn run_blocking<R: Send + 'static>(
         &self,
         operation: FileOperation,
-        work: impl FnOnce(OwnedFd) -> std::io::Result<()> + Send + 'static,
-    ) -> Result<(), IoError> {
-        let done = match self.fd().try_clone() {
-            Ok(file) => self.files.blocking().run(move || work(file)).await,
-            Err(error) => Err(error),
-        };
+        work: impl FnOnce(&OwnedFd) -> std::io::Result<R> + Send + 'static,
+    ) -> Result<R, IoError> {
+        let file = Arc::clone(&self.file);
+        let done = self.files.blocking().run(move || work(&file)).await;
         done.map_err(|error| from_std(&error, operation, &self.path))
     }
 
@@ -74,14 +69,14 @@ impl DirectFile {
 
     async fn write_block(&self, position: u64, block: &Rc<Block>, durable: bool) -> Result<(), IoError> {
         assert!(position.is_multiple_of(BLOCK), "a direct write begins at a block, not at {position}");
-        let _permit = if durable { None } else { self.files.admit_call().await };
         let mut done = 0;
         while done < block.len() {
             let (ring, at) = (self.files.ring(), position + done as u64);
             let result = if durable {
-                ring.write_durable(self.fd(), at, block, done).await
+                ring.write_durable(Target { file: Arc::clone(&self.file), _permit: None }, at, block, done)
+                    .await
             } else {
-                ring.write(self.fd(), at, block, done).await
+                ring.write(self.files.admit_call(&self.file).await, at, block, done).await
             };
             if result == -libc::EINTR || result == -libc::EAGAIN {
                 continue;
@@ -101,10 +96,10 @@ impl DirectFile {
     /// Fills a block from the file and returns the number of bytes read, which is less than the block's length at the
     /// end of the file.
     async fn read_block(&self, position: u64, block: &Rc<Block>) -> Result<usize, IoError> {
-        let _permit = self.files.admit_call().await;
         let mut done = 0;
         while done < block.len() {
-            let result = self.files.ring().read(self.fd(), position + done as u64, block, done).await;
+            let target = self.files.admit_call(&self.file).await;
+            let result = self.files.ring().read(target, position + done as u64, block, done).await;
             if result == -libc::EINTR || result == -libc::EAGAIN {
                 continue;
             }
@@ -148,11 +143,11 @@ impl OpenFile for DirectFile {
     }
 
     async fn allocate(&self, range: Range<u64>) -> Result<(), IoError> {
-        self.run_blocking(FileOperation::Allocate, move |file| names::allocate(&file, range)).await
+        self.run_blocking(FileOperation::Allocate, move |file| names::allocate(file, range)).await
     }
 
     async fn deallocate(&self, range: Range<u64>) -> Result<(), IoError> {
-        self.run_blocking(FileOperation::Allocate, move |file| names::deallocate(&file, range)).await
+        self.run_blocking(FileOperation::Allocate, move |file| names::deallocate(file, range)).await
     }
 
     async fn read(&self, position: u64, len: usize) -> Result<Bytes, IoError> {
@@ -170,13 +165,12 @@ impl OpenFile for DirectFile {
     }
 
     async fn sync(&self) -> Result<(), IoError> {
-        let _permit = self.files.admit_call().await;
-        let result = self.files.ring().sync(self.fd()).await;
+        let result = self.files.ring().sync(self.files.admit_call(&self.file).await).await;
         self.bytes_or_error(result, FileOperation::Sync).map(drop)
     }
 
     async fn sync_file_system(&self) -> Result<(), IoError> {
-        self.run_blocking(FileOperation::Sync, |file| names::sync_file_system(&file)).await
+        self.run_blocking(FileOperation::Sync, names::sync_file_system).await
     }
 
     async fn truncate(&self, len: u64) -> Result<(), IoError> {
@@ -184,17 +178,7 @@ impl OpenFile for DirectFile {
     }
 
     async fn size(&self) -> Result<u64, IoError> {
-        names::size(self.fd()).map_err(|error| from_std(&error, FileOperation::Size, &self.path))
-    }
-}
-
-impl Drop for DirectFile {
-    fn drop(&mut self) {
-        // An operation in flight keeps the file open. In that case the file is closed when the operation ends.
-        if let Some(file) = self.file.take().and_then(Rc::into_inner) {
-            let deleter = self.files.deleter();
-            self.files.blocking().queue(Box::new(move || deleter.close(file)));
-        }
+        self.run_blocking(FileOperation::Size, names::size).await
     }
 }
 

@@ -1,11 +1,12 @@
 //! The implementation of `ringlog_io::Files` with direct I/O.
 //!
-//! Reads, writes and flushes go through the shard's io_uring. Operations that io_uring lacks or that may stall for long
+//! Reads, writes and flushes go through the shard's ring. Operations that io_uring lacks or that may stall for long
 //! (directory operations, open, close, truncate) run on the shard's blocking thread, so a shard never blocks in the
 //! kernel. Large deleted files are freed in steps by another thread (`deletion`).
 
 mod buf;
 mod deletion;
+mod descriptor;
 mod error;
 mod file;
 mod names;
@@ -14,17 +15,19 @@ mod tests;
 
 use buf::DirectBuf;
 pub(super) use deletion::Deleter;
+use descriptor::Closer;
+pub(super) use descriptor::Descriptor;
 use file::DirectFile;
-pub(super) use names::Anchor;
+pub(super) use names::{Anchor, open_dir};
 pub use names::{check_writable, inodes as disk_inodes, space as disk_space};
 
 use super::blocking::BlockingThread;
 use super::memory::{Arena, Block, LoanTable};
-use super::ring::Ring;
+use super::ring::{Ring, Target};
 use super::thread_waker::ThreadWaker;
 use error::{FileOperation, check_path};
+use ringlog_base::Semaphore;
 use ringlog_base::limits::CHUNK_BYTES_MAX;
-use ringlog_base::{Permit, Semaphore};
 use ringlog_io::{File, FileSystem, FlushScope, IoError, WriteBuf};
 use std::cell::OnceCell;
 use std::os::fd::OwnedFd;
@@ -45,9 +48,9 @@ struct Inner {
     root: Option<Arc<OwnedFd>>,
     flush_scope: FlushScope,
     anchor: Option<Anchor>,
-    /// With several directories, limits the reads, writes and flushes in progress. A disk that hangs would otherwise occupy
-    /// all the threads that make these calls, which the kernel or the ring shares among the disks.
-    calls: Option<Rc<Semaphore>>,
+    /// Limits the reads, writes and flushes in progress. They would otherwise occupy all the threads that make these calls,
+    /// which durable writes and the other disks need too.
+    calls: Rc<Semaphore>,
     ring: Rc<Ring>,
     blocking: Rc<BlockingThread>,
     deleter: Arc<Deleter>,
@@ -61,6 +64,7 @@ struct Inner {
 #[derive(Clone)]
 pub(super) struct PreparedDir {
     pub(super) path: PathBuf,
+    pub(super) root: Option<Arc<OwnedFd>>,
     pub(super) flush_scope: FlushScope,
     pub(super) deleter: Arc<Deleter>,
     /// `Some` if the process has several directories.
@@ -75,15 +79,14 @@ impl DirectFiles {
         arena: &Rc<Arena>,
         waker: &Arc<ThreadWaker>,
     ) -> Vec<Self> {
-        let (loans, calls_max) =
-            (LoanTable::new(), (dirs.len() > 1).then(|| ring.share_among_disks(dirs.len())));
-        let files = |PreparedDir { path, flush_scope, deleter, anchor }| DirectFiles {
+        let (loans, calls_max) = (LoanTable::new(), ring.share_among_disks(dirs.len()));
+        let files = |PreparedDir { path, root, flush_scope, deleter, anchor }| DirectFiles {
             inner: Rc::new(Inner {
-                root: names::open_dir(&path).ok().map(Arc::new),
+                root,
                 dir: path,
                 flush_scope,
                 anchor,
-                calls: calls_max.map(|max| Rc::new(Semaphore::new(max))),
+                calls: Rc::new(Semaphore::new(calls_max)),
                 ring: Rc::clone(ring),
                 blocking: Rc::new(BlockingThread::new("blocking", Arc::clone(waker))),
                 deleter,
@@ -96,11 +99,12 @@ impl DirectFiles {
     }
 
     /// Waits until the disk may get another call, other than a durable write.
-    async fn admit_call(&self) -> Option<Permit> {
-        match &self.inner.calls {
-            Some(calls) => Some(calls.acquire(1).await),
-            None => None,
-        }
+    async fn admit_call(&self, file: &Arc<Descriptor>) -> Target {
+        Target { _permit: Some(self.inner.calls.acquire(1).await), file: Arc::clone(file) }
+    }
+
+    fn closer(&self) -> Closer {
+        Closer { jobs: self.blocking().job_queue(), deleter: self.deleter() }
     }
 
     pub(super) fn loans(&self) -> &Rc<LoanTable> {
@@ -168,7 +172,9 @@ impl DirectFiles {
     }
 
     async fn open_file(&self, path: &Path, operation: FileOperation, create: bool) -> Result<File, IoError> {
-        let file = self.run_on_path(operation, path, move |path| names::open(path, create)).await?;
+        let closer = self.closer();
+        let open = move |path: &Path| names::open(path, create).map(|file| closer.adopt(file));
+        let file = self.run_on_path(operation, path, open).await?;
         Ok(Rc::new(DirectFile::new(self.clone(), file, self.inner.dir.join(path))))
     }
 }
@@ -225,7 +231,9 @@ impl FileSystem for DirectFiles {
     async fn sync_dir(&self, path: &Path) -> Result<(), IoError> {
         // Flush through io_uring, which can flush several directories concurrently. The blocking thread would flush one
         // at a time and delay all its other jobs.
-        let opened = self.run_on_path(FileOperation::SyncDir, path, names::open_dir).await;
+        let closer = self.closer();
+        let open = move |path: &Path| names::open_dir(path).map(|dir| closer.adopt(dir));
+        let opened = self.run_on_path(FileOperation::SyncDir, path, open).await;
         // Callers can't repeat a flush, and would give up the whole log directory for a passing lack of descriptors.
         if let (Err(IoError::NoDescriptors(_)), Some(root)) = (&opened, &self.inner.root) {
             let root = Arc::clone(root);
@@ -234,8 +242,7 @@ impl FileSystem for DirectFiles {
                 return Ok(());
             }
         }
-        let (dir, _permit) = (Rc::new(opened?), self.admit_call().await);
-        match self.ring().sync_all(&dir).await {
+        match self.ring().sync_all(self.admit_call(&opened?).await).await {
             0.. => Ok(()),
             code => Err(error::from_code(-code, FileOperation::SyncDir, &self.inner.dir.join(path))),
         }

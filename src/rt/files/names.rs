@@ -1,4 +1,4 @@
-//! Directory operations and operations on whole files. All except `size` block, so a running shard leaves them to its
+//! Directory operations and operations on whole files. They may block, so a running shard leaves them to its
 //! blocking thread.
 #![expect(
     clippy::disallowed_methods,
@@ -28,8 +28,15 @@ pub(super) fn open(path: &Path, create: bool) -> io::Result<OwnedFd> {
     options.open(path).map(OwnedFd::from)
 }
 
-pub(super) fn truncate(file: OwnedFd, len: u64) -> io::Result<()> {
-    fs::File::from(file).set_len(len)
+pub(super) fn truncate(file: &OwnedFd, len: u64) -> io::Result<()> {
+    // SAFETY: the call only uses the descriptor, which is open.
+    while unsafe { libc::ftruncate(file.as_raw_fd(), file_offset(len)?) } != 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Allocates blocks for a range of a file, and extends the file if necessary. Does nothing if the file system doesn't
@@ -113,7 +120,7 @@ pub(super) fn list(path: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-pub(super) fn open_dir(path: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn open_dir(path: &Path) -> io::Result<OwnedFd> {
     fs::File::open(path).map(OwnedFd::from)
 }
 
@@ -171,23 +178,33 @@ fn file_system(path: &Path) -> io::Result<libc::statvfs> {
 /// A file that shows whether a directory is still the same. After an unmount, its paths would lead to the disk below, and
 /// after a deletion, writes to open files would go nowhere.
 #[derive(Clone)]
-pub(crate) struct Anchor {
-    path: Arc<Path>,
-    device: u64,
-    inode: u64,
+pub(crate) enum Anchor {
+    File {
+        path: Arc<Path>,
+        device: u64,
+        inode: u64,
+    },
+    /// The directory has failed before the shards began.
+    Lost,
 }
 
 impl Anchor {
     pub(crate) fn of(path: &Path) -> Option<Self> {
-        fs::metadata(path).ok().map(|it| Anchor { path: path.into(), device: it.dev(), inode: it.ino() })
+        fs::metadata(path).ok().map(|it| Anchor::File {
+            path: path.into(),
+            device: it.dev(),
+            inode: it.ino(),
+        })
     }
 
     /// Fails with ENODEV if the file is gone, or is another file.
     pub(super) fn check(&self) -> io::Result<()> {
-        match fs::metadata(&self.path) {
-            Ok(it) if (it.dev(), it.ino()) == (self.device, self.inode) => Ok(()),
+        let gone = || Err(io::Error::from_raw_os_error(libc::ENODEV));
+        let Anchor::File { path, device, inode } = self else { return gone() };
+        match fs::metadata(path) {
+            Ok(it) if (it.dev(), it.ino()) == (*device, *inode) => Ok(()),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Err(io::Error::from_raw_os_error(libc::ENODEV)),
+            _ => gone(),
         }
     }
 }

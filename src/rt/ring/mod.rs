@@ -23,6 +23,7 @@ pub(super) use arrivals::Arrivals;
 pub(super) use op::RingOp;
 pub(super) use readiness::Readiness;
 
+use super::files::Descriptor;
 use super::memory::Block;
 use super::thread_waker::ThreadWaker;
 use bytes::Bytes;
@@ -30,9 +31,10 @@ use call::{Buffer, Call, Completion, FileCall, Submission};
 use epoll::Epoll;
 use io_uring::{cqueue, opcode, types};
 use receive_pool::ReceivePool;
+use ringlog_base::Permit;
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
@@ -42,24 +44,22 @@ use uring::Uring;
 /// The slot number of an entry whose completion needs no handling.
 const NO_SLOT: usize = usize::MAX;
 
-/// What an operation does, and the memory that must stay alive meanwhile.
+/// The file of an operation, and the operation's place among those that its disk may have in progress. The ring keeps both
+/// until the kernel has finished, so calls that nobody waits for any more count too.
+pub(super) struct Target {
+    pub(super) file: Arc<Descriptor>,
+    pub(super) _permit: Option<Permit>,
+}
+
+/// What an operation does, and what must stay alive meanwhile.
 enum OpKind {
-    /// A read or a write that needn't be durable.
-    Transfer {
-        _memory: Rc<Block>,
-    },
-    DurableWrite {
-        _memory: Rc<Block>,
-    },
-    Sync,
-    Send {
-        _bytes: Bytes,
-    },
+    File { _target: Target, _memory: Option<Rc<Block>>, is_flush: bool },
+    Send { _socket: Rc<OwnedFd>, _bytes: Bytes },
 }
 
 impl OpKind {
     fn is_flush(&self) -> bool {
-        matches!(self, OpKind::DurableWrite { .. } | OpKind::Sync)
+        matches!(self, OpKind::File { is_flush: true, .. })
     }
 }
 
@@ -75,7 +75,6 @@ enum Slot {
         /// False if the future that waits for the operation was dropped.
         is_awaited: bool,
         kind: OpKind,
-        _file: Rc<OwnedFd>,
     },
     /// A multishot receive, which completes many times.
     Receive {
@@ -104,6 +103,8 @@ pub(super) struct Ring {
     in_flight: Cell<usize>,
     /// Durable writes and flushes that aren't complete.
     flushes: Cell<usize>,
+    /// Whether a call on a file has begun since `take_file_calls`.
+    has_file_calls: Cell<bool>,
     /// Whether sends were queued since the last `submit`.
     has_sends: Cell<bool>,
     /// Whether a small durable write has begun since `take_small_commit`.
@@ -133,6 +134,7 @@ impl Ring {
             vacant_slots: RefCell::default(),
             in_flight: Cell::new(0),
             flushes: Cell::new(0),
+            has_file_calls: Cell::new(false),
             has_sends: Cell::new(false),
             has_small_commit: Cell::new(false),
         })
@@ -159,8 +161,8 @@ impl Ring {
         std::mem::replace(&mut self.slots.borrow_mut()[number], Slot::Vacant)
     }
 
-    fn push(&self, slot: usize, file: &OwnedFd, call: Call) {
-        let submission = Submission { slot, fd: file.as_raw_fd(), call };
+    fn push(&self, slot: usize, fd: RawFd, call: Call) {
+        let submission = Submission { slot, fd, call };
         match &self.backend {
             Backend::Uring(uring) => uring.push(&uring::entry(submission), &|| self.reap()),
             Backend::Epoll(epoll) => epoll.borrow_mut().push(submission),
@@ -168,41 +170,27 @@ impl Ring {
     }
 
     /// Reads into the block, starting at byte `skip`. Nothing else may use the block meanwhile.
-    pub(super) fn read(
-        self: &Rc<Self>,
-        file: &Rc<OwnedFd>,
-        at: u64,
-        into: &Rc<Block>,
-        skip: usize,
-    ) -> RingOp {
-        let call = Call::File(FileCall::Read { at, into: rest_of(into, skip) });
-        self.start_op(call, file, OpKind::Transfer { _memory: Rc::clone(into) })
+    pub(super) fn read(self: &Rc<Self>, file: Target, at: u64, into: &Rc<Block>, skip: usize) -> RingOp {
+        self.start_file_op(FileCall::Read { at, into: rest_of(into, skip) }, file, Some(into))
     }
 
     /// Writes the block, starting at byte `skip`.
-    pub(super) fn write(
-        self: &Rc<Self>,
-        file: &Rc<OwnedFd>,
-        at: u64,
-        from: &Rc<Block>,
-        skip: usize,
-    ) -> RingOp {
-        let call = Call::File(FileCall::Write { at, from: rest_of(from, skip) });
-        self.start_op(call, file, OpKind::Transfer { _memory: Rc::clone(from) })
+    pub(super) fn write(self: &Rc<Self>, file: Target, at: u64, from: &Rc<Block>, skip: usize) -> RingOp {
+        self.start_file_op(FileCall::Write { at, from: rest_of(from, skip) }, file, Some(from))
     }
 
     /// Writes the block, starting at byte `skip`, and completes once the data is durable. The kernel uses a single
     /// device write where the device supports it (force unit access), and a write and a flush otherwise.
     pub(super) fn write_durable(
         self: &Rc<Self>,
-        file: &Rc<OwnedFd>,
+        file: Target,
         at: u64,
         from: &Rc<Block>,
         skip: usize,
     ) -> RingOp {
-        let call = Call::File(FileCall::WriteDurable { at, from: rest_of(from, skip) });
         self.has_small_commit.update(|has| has || from.len() <= SMALL_COMMIT_BYTES_MAX);
-        let write = self.start_op(call, file, OpKind::DurableWrite { _memory: Rc::clone(from) });
+        let write =
+            self.start_file_op(FileCall::WriteDurable { at, from: rest_of(from, skip) }, file, Some(from));
         // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
         // delay the write behind the sends queued in the meantime. With epoll, a file thread has begun the write.
         if let Backend::Uring(_) = self.backend {
@@ -212,13 +200,24 @@ impl Ring {
     }
 
     /// Flushes a file's data, like `fdatasync`.
-    pub(super) fn sync(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
-        self.start_op(Call::File(FileCall::SyncData), file, OpKind::Sync)
+    pub(super) fn sync(self: &Rc<Self>, file: Target) -> RingOp {
+        self.start_file_op(FileCall::SyncData, file, None)
     }
 
     /// Flushes a file's data and metadata, like `fsync`.
-    pub(super) fn sync_all(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
-        self.start_op(Call::File(FileCall::SyncAll), file, OpKind::Sync)
+    pub(super) fn sync_all(self: &Rc<Self>, file: Target) -> RingOp {
+        self.start_file_op(FileCall::SyncAll, file, None)
+    }
+
+    fn start_file_op(self: &Rc<Self>, call: FileCall, target: Target, memory: Option<&Rc<Block>>) -> RingOp {
+        let (fd, is_flush) =
+            (target.file.as_raw_fd(), !matches!(call, FileCall::Read { .. } | FileCall::Write { .. }));
+        self.has_file_calls.set(true);
+        self.start_op(
+            Call::File(call),
+            fd,
+            OpKind::File { _target: target, _memory: memory.cloned(), is_flush },
+        )
     }
 
     /// Queues a send for the end of the event-loop iteration. Sends as many bytes as the socket accepts, and fails with
@@ -227,14 +226,14 @@ impl Ring {
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let call = Call::Send(Buffer { start: bytes.as_ptr().cast_mut(), len });
         self.has_sends.set(true);
-        self.start_op(call, socket, OpKind::Send { _bytes: bytes })
+        self.start_op(call, socket.as_raw_fd(), OpKind::Send { _socket: Rc::clone(socket), _bytes: bytes })
     }
 
-    fn start_op(self: &Rc<Self>, call: Call, file: &Rc<OwnedFd>, kind: OpKind) -> RingOp {
+    fn start_op(self: &Rc<Self>, call: Call, fd: RawFd, kind: OpKind) -> RingOp {
         self.flushes.set(self.flushes.get() + usize::from(kind.is_flush()));
-        let slot = Slot::Op { result: None, waker: None, is_awaited: true, kind, _file: Rc::clone(file) };
+        let slot = Slot::Op { result: None, waker: None, is_awaited: true, kind };
         let number = self.add_slot(slot);
-        self.push(number, file, call);
+        self.push(number, fd, call);
         RingOp::new(Rc::clone(self), number)
     }
 
@@ -262,7 +261,7 @@ impl Ring {
     fn poll(&self, socket: &Rc<OwnedFd>, events: u32, readiness: &Rc<Readiness>) {
         let number =
             self.add_slot(Slot::Poll { readiness: Rc::clone(readiness), _socket: Rc::clone(socket) });
-        self.push(number, socket, Call::Poll(events));
+        self.push(number, socket.as_raw_fd(), Call::Poll(events));
     }
 
     #[cfg(test)]
@@ -270,7 +269,7 @@ impl Ring {
         matches!(&self.backend, Backend::Uring(uring) if uring.receive_pool.is_some())
     }
 
-    /// Provides threads for several disks. Returns how many calls each disk may have in progress beside its durable writes.
+    /// Provides threads for the disks. Returns how many calls each disk may have in progress beside its durable writes.
     pub(super) fn share_among_disks(&self, disks: usize) -> usize {
         match &self.backend {
             Backend::Uring(uring) => uring.share_among_disks(disks),
@@ -281,6 +280,11 @@ impl Ring {
     /// Whether a durable write or a flush is in flight.
     pub(super) fn is_flushing(&self) -> bool {
         self.flushes.get() > 0
+    }
+
+    /// Whether a call on a file has begun since the last call. Its thread may need the shard's processor.
+    pub(super) fn take_file_calls(&self) -> bool {
+        self.has_file_calls.take()
     }
 
     /// Whether a small durable write has begun since the last call.
@@ -363,7 +367,7 @@ impl Ring {
             Slot::Poll { readiness, .. } => readiness.complete_poll(),
             Slot::Vacant => unreachable!("an operation ends once"),
         }
-        // The slots mustn't stay borrowed, because dropping the resources may close a file.
+        // The slots mustn't stay borrowed, because dropping the resources may wake tasks.
         drop(slots);
         if is_last {
             drop(self.free_slot(number));

@@ -17,7 +17,7 @@ const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 /// post about as many completions as the epoll backend takes at once.
 const BACKLOG_CALLS_MAX: usize = 25;
 
-/// The calls that one of several disks may have in progress for a shard.
+/// The calls that a disk may have in progress for a shard, beside its durable writes.
 const DISK_CALLS_MAX: usize = 64;
 
 pub(super) struct Uring {
@@ -66,7 +66,8 @@ impl Uring {
         }
     }
 
-    /// The kernel makes flushes on worker threads, and allows only four for each processor by default.
+    /// The kernel makes all calls on files on worker threads, and allows only four for each processor by default. With this
+    /// limit, a durable write finds a worker even if all other calls hang.
     pub(super) fn share_among_disks(&self, disks: usize) -> usize {
         let mut limits = [u32::try_from(2 * DISK_CALLS_MAX * disks).unwrap_or(u32::MAX), 0];
         // Linux before 5.15 keeps its default.
@@ -149,7 +150,10 @@ pub(super) fn entry(Submission { slot, fd, call }: Submission) -> squeue::Entry 
         Call::Send(from) => opcode::Send::new(fd, from.start, from.len).flags(SEND_FLAGS).build(),
         Call::Poll(events) => opcode::PollAdd::new(fd, events).build(),
     };
-    entry.user_data(slot as u64)
+    // Without this flag the kernel first tries the call on the shard's thread. It asks the file system not to wait, but ext4
+    // waits anyway: for its journal when it updates the file's times, and for the device when it looks up blocks.
+    let flags = if matches!(call, Call::File(_)) { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
+    entry.flags(flags).user_data(slot as u64)
 }
 
 /// Creates a ring with the best options that the kernel supports: a single submitter with completions run only when
