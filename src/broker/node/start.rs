@@ -1,7 +1,6 @@
 //! Runs one node, from its configuration to its last flush.
 
 use super::activity::Recorder;
-use super::data_dir::DataDir;
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys;
 use crate::answers::answer;
@@ -10,7 +9,7 @@ use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
 use crate::initial::{self, Opening};
-use crate::log_dirs::NodeDirs;
+use crate::log_dirs::{NodeDirs, remove_clean_markers};
 use crate::watch::{ProcessFacts, Watch};
 use crate::{RecentLog, new_users, starts};
 use futures_lite::future::or;
@@ -29,10 +28,10 @@ use ringlog_objects::StoreClient;
 use ringlog_peer::query::{NodeHandle, Query};
 use ringlog_rt::{
     ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RtConf, RtMesh, RtWorld, ServiceManager,
-    SocketStream, Stop, TlsConfig, print_line, read_private_file,
+    SocketStream, Stop, TlsConfig, print_line, read_private_file, spawn_helper,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::{DirSetup, Shard, ShardMessage, ShardSetup, SharedDisk, TokenVerifiers};
+use ringlog_shard::{DirSetup, Shard, ShardMessage, ShardSetup, SharedDisk, StartWatch, TokenVerifiers};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -114,13 +113,13 @@ const BARRIER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_mil
 
 impl StartBarrier {
     /// Waits for the other shards. Returns false if the process has to stop instead.
-    async fn wait(&self, id: ShardId, shards: u16, world: &RtWorld) -> Result<bool, String> {
+    async fn wait(&self, ctx: &ShardContext, id: ShardId, world: &RtWorld) -> Result<bool, String> {
         self.arrived.fetch_add(1, Ordering::AcqRel);
         let open = async {
             while !self.open.load(Ordering::Acquire) {
-                if id == ShardId(0) && self.arrived.load(Ordering::Acquire) == shards {
-                    let begun = self.dirs.iter().try_for_each(|dir| DataDir::remove_clean_marker(dir));
-                    begun.map_err(|error| format!("the clean-shutdown marker can't be removed: {error}"))?;
+                if id == ShardId(0) && self.arrived.load(Ordering::Acquire) == ctx.shards {
+                    let (dirs, state) = (self.dirs.clone(), ctx.log_dirs.clone());
+                    off_shard(world, move || remove_clean_markers(&dirs, &state)).await??;
                     self.open.store(true, Ordering::Release);
                 }
                 world.sleep(BARRIER_POLL_INTERVAL).await;
@@ -133,6 +132,17 @@ impl StartBarrier {
         };
         or(open, stopped).await
     }
+}
+
+/// Runs work that waits for disks on a thread of its own.
+async fn off_shard<T: Send + 'static>(
+    world: &RtWorld,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
+    let (sender, answers) = channel::<Box<dyn FnOnce(T) + Send>>();
+    let run = move || answers.recv().into_iter().zip([work()]).for_each(|(answer, result)| answer(result));
+    spawn_helper("disk-work", run).map_err(|error| format!("no thread can be started: {error}"))?;
+    Ok(world.wait_for_answer(|answer| _ = sender.send(answer)).await)
 }
 
 /// How a shard ended.
@@ -167,7 +177,7 @@ impl Node {
         let metrics = Registry::new(shards).with_pools(pools.clone()).with_dirs(dirs.state.clone());
         let mut rt = runtime_conf(&conf, shards, &paths, &metrics);
         rt.receive_memory = pools.of(PoolKind::Requests).clone();
-        rt.peer_tls = peer_tls.flatten();
+        (rt.peer_tls, rt.dir_states) = (peer_tls.flatten(), Some(dirs.state.clone()));
         let ctx = Arc::new(ShardContext {
             log_dirs: dirs.state.clone(),
             cluster_id: dirs.used[0].identity.cluster_id.clone(),
@@ -409,14 +419,20 @@ fn port_of(configured: u16, listeners: Option<&Listeners>) -> u16 {
 
 /// Carries out what `ringlog restore` and `ringlog user` have left in a directory. Its disk may have another mount point by now.
 async fn take_over_files(ctx: &ShardContext, world: &RtWorld, shard: &Shard) -> Result<(), String> {
-    let dirs = || (0..ctx.disks.len()).map(|index| world.files_in(index));
-    for files in dirs() {
-        crate::restore::begin(shard, world, &files).await?;
+    let watch = |index| StartWatch::begin(&world.shared(), &ctx.log_dirs, index, world.files_in(index));
+    let (watches, dirs): (Vec<_>, Vec<_>) = (0..ctx.disks.len()).map(watch).unzip();
+    for (files, state) in dirs.iter().zip(ctx.log_dirs.all()) {
+        let outcome = crate::restore::begin(shard, world, files).await;
+        // A restore is prepared only in a directory that no broker has used.
+        if outcome.is_err() && (ctx.is_new || state.failure().is_none()) {
+            return outcome;
+        }
     }
-    for files in dirs() {
+    for files in dirs {
         // User changes that a shutdown interrupts here are applied at the next start.
         or(new_users::begin(shard, world, files), world.stopping()).await;
     }
+    watches.iter().flatten().for_each(|watch| watch.end());
     Ok(())
 }
 
@@ -427,14 +443,10 @@ async fn serve(
     shard: Shard,
 ) -> Result<ShardEnd, String> {
     let failure = ShardFailure::default();
-    if !ctx.start_barrier.wait(id, ctx.shards, world).await? {
+    if !ctx.start_barrier.wait(ctx, id, world).await? {
         return Ok(ShardEnd::Early);
     }
-    let was_stopped = !ctx.has_crashed;
-    let starts = match shard.is_first() && !ctx.is_new {
-        true => starts::record(&ctx.start_barrier.dirs[0], ctx.conf.node_id, world.wall_ms(), was_stopped),
-        false => Vec::new(),
-    };
+    let starts = if shard.is_first() && !ctx.is_new { record_start(ctx, world).await? } else { Vec::new() };
     if let Some(peers) = &ctx.peers {
         // Accept peers right away, because the shard needs other nodes to become ready.
         let (shard, spawning) = (shard.clone(), world.clone());
@@ -499,6 +511,12 @@ async fn serve(
         None if clean => Ok(ShardEnd::Clean(shard.broker_epoch())),
         None => Ok(ShardEnd::Unclean),
     }
+}
+
+async fn record_start(ctx: &ShardContext, world: &RtWorld) -> Result<Vec<Event>, String> {
+    let (dir, node, wall_ms) = (ctx.start_barrier.dirs[0].clone(), ctx.conf.node_id, world.wall_ms());
+    let was_stopped = !ctx.has_crashed;
+    off_shard(world, move || starts::record(dir, node, wall_ms, was_stopped)).await
 }
 
 /// A broker that fails waits this long to tell the others why. Its clients get new leaders only after its end.

@@ -6,30 +6,41 @@
 
 use ringlog_base::escape::printable;
 use ringlog_metrics::history::{Event, EventKind, MEMORY_MS};
+use ringlog_rt::finish_within;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const FILE: &str = "starts";
 const FAILED: &str = "failed ";
+
+/// Neither a start nor the end of a process waits longer for the file.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The file keeps this many starts, and this many bytes of a reason.
 const STARTS_MAX: usize = 32;
 const REASON_BYTES_MAX: usize = 512;
 
 /// Adds this start to the file. Returns the recent starts, oldest first.
-pub(crate) fn record(dir: &Path, node: i32, wall_ms: i64, was_clean: bool) -> Vec<Event> {
-    let earlier = std::fs::read(dir.join(FILE)).unwrap_or_default();
-    let text = with_start(&String::from_utf8_lossy(&earlier), wall_ms, was_clean);
-    let _ = std::fs::write(dir.join(FILE), &text);
-    events(&text, node, wall_ms)
+pub(crate) fn record(dir: PathBuf, node: i32, wall_ms: i64, was_clean: bool) -> Vec<Event> {
+    let update = move || {
+        let earlier = std::fs::read(dir.join(FILE)).unwrap_or_default();
+        let text = with_start(&String::from_utf8_lossy(&earlier), wall_ms, was_clean);
+        let _ = std::fs::write(dir.join(FILE), &text);
+        text
+    };
+    let text = finish_within(PATIENCE, [update]).pop().flatten();
+    events(&text.unwrap_or_else(|| with_start("", wall_ms, was_clean)), node, wall_ms)
 }
 
 /// Leaves the reason why this process ends for the next process.
 pub(crate) fn record_failure(dir: &Path, why: &str) {
     let why = printable(why);
     let line = format!("{FAILED}{}\n", &why[..why.floor_char_boundary(REASON_BYTES_MAX)]);
-    let file = std::fs::OpenOptions::new().create(true).append(true).open(dir.join(FILE));
-    let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
+    let path = dir.join(FILE);
+    let append =
+        move || std::fs::OpenOptions::new().create(true).append(true).open(path)?.write_all(line.as_bytes());
+    finish_within(PATIENCE, [append]);
 }
 
 /// Makes a panic leave its message for the next process.

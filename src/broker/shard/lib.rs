@@ -25,6 +25,7 @@ mod lifecycle;
 mod memory;
 mod operators;
 mod setup;
+mod start_watch;
 
 pub use conditions::{BrokerStanding, Standings};
 pub use memory::MemoryReport;
@@ -33,6 +34,7 @@ pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_shard_requests::TokenVerifiers;
 pub use ringlog_storage::{RESERVE_FILE, RESERVE_STEP_BYTES, SharedDisk};
 pub use setup::{DirSetup, ShardSetup};
+pub use start_watch::StartWatch;
 
 use backlog::Backlog;
 use ringlog_io::TimeSlice;
@@ -75,6 +77,7 @@ struct Parts {
     profile: Rc<OwnProfile>,
     runtime_metrics: Arc<RuntimeMetrics>,
     drained: lifecycle::DrainedShards,
+    start_watches: Vec<Rc<StartWatch>>,
 }
 
 impl Route for Parts {
@@ -140,7 +143,10 @@ impl Parts {
             ShardMessage::History(history) => self.profile.set_history(history),
             // The broker may be stopping already.
             ShardMessage::Serve if self.node.has_started() => {}
-            ShardMessage::Serve => self.node.set_stage(ShardStage::Serving),
+            ShardMessage::Serve => {
+                self.start_watches.iter().for_each(|watch| watch.end());
+                self.node.set_stage(ShardStage::Serving);
+            }
             ShardMessage::Drained(shard) => self.drained.add(shard),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::backlog::Backlog;
 use super::{Parts, Shard};
-use crate::{DirSetup, ShardSetup};
+use crate::{DirSetup, ShardSetup, StartWatch};
 use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, ShardId, SortedSet};
 use ringlog_io::{LocalBoxFuture, Stream, Task, TimeSlice};
@@ -61,7 +61,10 @@ impl Shard {
     pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
         let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, tables, .. } = setup;
+        let mut start_watches = Vec::new();
         let open = |(index, DirSetup { files, path, disk, is_new })| {
+            let (watch, files) = StartWatch::begin(&world, &node.log_dirs, index, files);
+            start_watches.extend(watch);
             let reserve = Reserve::new(world.clone(), files.clone(), &path, conf.journal_bytes);
             DataDir {
                 index,
@@ -111,6 +114,7 @@ impl Shard {
             profile,
             runtime_metrics: tables.runtime,
             drained: DrainedShards::default(),
+            start_watches,
         });
         let router: Rc<dyn Route> = parts.clone();
         parts.node.set_router(Rc::downgrade(&router));

@@ -124,24 +124,23 @@ impl AdminServer {
         Ok(bound)
     }
 
-    /// Accepts clients on a Unix socket at `path`, as soon as the server runs. Access is controlled by the socket's
-    /// file permissions. A socket left by an earlier process is replaced.
-    ///
-    /// # Errors
-    /// The socket can't be created.
+    /// Returns the work that creates a Unix socket at `path`, and waits for its disk. Clients are accepted as soon as the server
+    /// runs. Access is controlled by the socket's file permissions. A socket left by an earlier process is replaced.
     #[expect(
         clippy::disallowed_methods,
         reason = "no shard runs on this thread, and its runtime makes the socket"
     )]
-    pub fn listen_unix(&self, path: &Path) -> io::Result<()> {
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+    pub fn listen_unix(&self, path: &Path) -> impl FnOnce() -> io::Result<()> + Send + use<> {
+        let (path, runtime, service) = (path.to_owned(), self.runtime.handle().clone(), self.service.clone());
+        move || {
+            match std::fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            let _runtime = runtime.enter();
+            runtime.spawn(accept(UnixListener::bind(&path)?, service));
+            Ok(())
         }
-        let _runtime = self.runtime.enter();
-        let listener = UnixListener::bind(path)?;
-        self.runtime.spawn(accept(listener, self.service.clone()));
-        Ok(())
     }
 
     /// Serves on this thread until the process ends.

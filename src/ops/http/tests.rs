@@ -178,14 +178,14 @@ fn a_socket_in_the_file_system_replaces_the_one_before() {
             LocalPeers::Loopback,
         )
         .unwrap();
-        server.listen_unix(&path).unwrap();
+        server.listen_unix(&path)().unwrap();
         std::thread::spawn(|| server.run());
         let response = send(UnixStream::connect(&path).unwrap(), "GET /name HTTP/1.0\r\n\r\n");
         assert!(response.ends_with(name), "{response}");
     }
     let _ = std::fs::remove_file(&path);
     let server = AdminServer::new(Vec::new(), None, LocalPeers::Loopback).unwrap();
-    assert!(server.listen_unix(&path.join("x".repeat(120))).is_err());
+    assert!(server.listen_unix(&path.join("x".repeat(120)))().is_err());
 }
 
 #[test]

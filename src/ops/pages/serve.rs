@@ -10,7 +10,7 @@ use ringlog_http::{AdminServer, Audience, LocalPeers, Page, PageRequest, Route};
 use ringlog_metrics::activity::ACTIVITY_PAGE;
 use ringlog_metrics::{Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
-use ringlog_rt::{TlsConfig, give_way_to_shards, listen_address, spawn_helper};
+use ringlog_rt::{TlsConfig, finish_within, give_way_to_shards, listen_address, spawn_helper};
 use serde_json::json;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -24,6 +24,9 @@ const REBALANCES_PAGE: &str = "/group/why/";
 
 /// How long the pages with the activity and the findings are cached.
 const ACTIVITY_SHARED: Duration = Duration::from_secs(1);
+
+/// The start goes on after this time, and the socket appears when its disk answers.
+const SOCKET_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The path of the admin socket in a broker's data directory.
 #[must_use]
@@ -79,7 +82,7 @@ pub fn serve(
         listen_tcp(&server, listen)?;
     }
     let path = socket_path(Path::new(&conf.data_dir));
-    if let Err(error) = server.listen_unix(&path) {
+    if let Some(Some(Err(error))) = finish_within(SOCKET_PATIENCE, [server.listen_unix(&path)]).pop() {
         // Kafka clients don't need the admin socket, so the broker starts without it.
         let path = path.display();
         tracing::warn!(%error, "no socket at {path}: `ringlog slow`, `metrics` and `group` can't ask this broker");

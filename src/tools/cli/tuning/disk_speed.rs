@@ -5,14 +5,19 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "read before any shard runs")]
 
 use ringlog_conf::ConfigLayers;
+use ringlog_rt::finish_within;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
+use std::time::Duration;
 use toml::value::Datetime;
 
 /// The file's name in the data directory.
 pub(super) const FILE_NAME: &str = "iotune.toml";
+
+/// A disk that hangs must not keep a broker from starting with its other disks.
+const READ_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The version of the file format that this build reads and writes.
 const VERSION: u32 = 1;
@@ -155,7 +160,9 @@ fn read(path: &Path) -> Result<Option<DiskSpeed>, String> {
 pub(crate) fn derive_settings(layers: &mut ConfigLayers) -> Result<Vec<Setting>, String> {
     let path = Path::new(&layers.log_dirs()[0]).join(FILE_NAME);
     let shown = path.display().to_string();
-    let speed = read(&path)
+    let answer = finish_within(READ_PATIENCE, [move || read(&path)]).pop().flatten();
+    let speed = answer
+        .ok_or_else(|| format!("{shown}: the disk hasn't answered within {READ_PATIENCE:?}"))?
         .map_err(|why| format!("{shown}: {why}; run `ringlog iotune` again, or delete the file"))?;
     let settings = speed.map(|speed| speed.settings()).into_iter().flatten();
     Ok(settings.filter(|(name, value)| layers.add_measured(name, &value.to_string(), &shown)).collect())

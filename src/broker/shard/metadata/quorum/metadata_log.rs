@@ -249,9 +249,8 @@ impl MetadataLog {
         }
         // A first start that was interrupted may have written only the first file.
         let is_known = has_history || read[0].is_err();
-        self.open_in(dir, read, (&merged, merged.is_intact), is_known)
-            .await
-            .map_err(|error| failed(&error))?;
+        let first = self.open_in(dir, read, (&merged, merged.is_intact), is_known).await;
+        let first = first.inspect_err(|error| dir.note_error(error));
         for (dir, read, own) in found.into_iter().filter(|_| merged.log.damage.is_none()) {
             let (read, is_intact) = match own {
                 Ok(own) if own.frames == merged.frames => (read, own.is_intact),
@@ -261,7 +260,10 @@ impl MetadataLog {
                 dir.note_error(&error);
             }
         }
-        Ok(merged.log)
+        match first {
+            Err(error) if self.current().next().is_none() => Err(failed(&error)),
+            _ => Ok(merged.log),
+        }
     }
 
     async fn open_in(
