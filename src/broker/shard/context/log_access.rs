@@ -131,6 +131,9 @@ pub trait MirrorLog {
     /// Like `led`, but also `None` while the log can't take the source's batches.
     fn copying(&self, key: TopicPartition) -> Option<LocalLog>;
 
+    /// Whether the disk of a log takes further records now.
+    fn has_room(&self, key: TopicPartition) -> bool;
+
     /// Whether the uploads of a log have fallen behind, and its disk isn't meant to hold all records.
     fn awaits_uploads(&self, key: TopicPartition) -> bool;
     /// Like `led`, for a log that a reversal compares with the source's. `epoch` is the epoch to look up.

@@ -75,6 +75,9 @@ pub enum ShardMessage {
 #[derive(Debug)]
 pub enum ToRequests {
     PartitionReplies(Vec<(ReplyTo, PartitionReply, Waited)>),
+    /// The request with these calls has written to a disk without room. Its connection isn't read until `Resume`.
+    Pause(u64),
+    Resume(u64),
     GroupReplies(Vec<(ReplyTo, GroupReply)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
     ShareReplies(Vec<(ReplyTo, ShareOpReply)>),

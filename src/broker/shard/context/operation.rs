@@ -207,6 +207,11 @@ impl<R, T> CallSets<R, T> {
         self.last
     }
 
+    /// The continuation of a group that still waits.
+    pub fn get(&self, set: u64) -> Option<&T> {
+        self.waiting.get(&set).map(|set| &set.then)
+    }
+
     /// Stores a reply. If it is the last missing reply of its group, returns all replies in the order of the calls.
     pub fn fill(&mut self, to: ReplyTo, reply: R) -> Option<(Vec<R>, T)> {
         let set = self.waiting.get_mut(&to.set)?;

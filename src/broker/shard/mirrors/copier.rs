@@ -294,7 +294,10 @@ impl Copier {
 
     /// What a partition fetches next, and its log. `None` while it waits for its followers, its disk or its uploads.
     fn next_fetch(&self, key: TopicPartition, entry: &Entry) -> Option<(Wanted, LocalLog)> {
-        let log = self.logs.copying(key).filter(|log| log.leader_epoch == entry.leader_epoch)?;
+        let log = self
+            .logs
+            .copying(key)
+            .filter(|log| log.leader_epoch == entry.leader_epoch && self.logs.has_room(key))?;
         let source =
             entry.source.filter(|_| !self.awaits_uploads(key, entry, &log) && entry.copy.may_fetch(&log))?;
         let (position, is_behind) = (entry.copy.position(&log), entry.copy.is_behind(&log));

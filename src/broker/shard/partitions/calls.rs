@@ -1,6 +1,7 @@
 //! Handles calls to the partitions of this shard.
 
 use super::offsets::{self, Lookups, Query, delete_records};
+use super::paused::PausedProducers;
 use super::produce::{self, Appends, ProducedBatch};
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo, TopicPartition};
 use ringlog_replica::call::{LogLocation, PartitionOp, PartitionReply};
@@ -17,6 +18,7 @@ pub(super) struct PartitionCalls {
     replicas: Rc<Replicas>,
     appends: Rc<Appends>,
     lookups: Rc<Lookups>,
+    paused: Rc<PausedProducers>,
     /// Calls that arrived before their partitions were opened.
     early: RefCell<Vec<Calls<PartitionOp>>>,
 }
@@ -35,8 +37,8 @@ fn needs_of(op: &PartitionOp) -> Needs {
 
 impl PartitionCalls {
     pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<dyn RemoteLog>) -> Self {
-        let lookups = Lookups::new(replicas, remote);
-        PartitionCalls { replicas: replicas.clone(), appends, lookups, early: RefCell::default() }
+        let (lookups, paused) = (Lookups::new(replicas, remote), PausedProducers::new(replicas));
+        PartitionCalls { replicas: replicas.clone(), appends, lookups, paused, early: RefCell::default() }
     }
 
     /// Handles calls, or defers them. If the calling shard knows a partition that isn't open here yet, the call waits
@@ -45,6 +47,7 @@ impl PartitionCalls {
     pub(super) fn handle(&self, Calls { from, seen, calls }: Calls<PartitionOp>, out: &mut Outbox) {
         let (node, mut early) = (self.replicas.node(), Vec::new());
         let (now_ms, behind) = (node.world().wall_ms(), seen > node.view().replicas_applied());
+        self.paused.check(from, &calls, out);
         self.replicas.change(out, |table, pending| {
             for (index, call) in calls {
                 // Calls that already wait for the partition go first, even if it has been opened meanwhile.
@@ -58,7 +61,13 @@ impl PartitionCalls {
                 }
                 let (to, Call { partition: key, op }) = (from.call(index), call);
                 let (partition, failed) = (table.find(node, key, needs_of(&op)), failure(&op));
-                let outcome = partition.and_then(|it| self.handle_call(it, to, op, now_ms, pending));
+                let outcome = match (partition, op) {
+                    (Ok(partition), op) => self.handle_call(partition, to, op, now_ms, pending),
+                    (Err(error), PartitionOp::Locate { move_to: None }) => {
+                        Ok(Some(self.locate_closed(key, error)))
+                    }
+                    (Err(error), _) => Err(error),
+                };
                 pending.settle(to, outcome, failed);
             }
             self.replicas.storage().commit();
@@ -90,6 +99,14 @@ impl PartitionCalls {
             error: ErrorCode::None,
             logs: [current].into_iter().chain(future).collect(),
         })
+    }
+
+    /// A replica that can't be opened still belongs to a directory, which must not look empty.
+    fn locate_closed(&self, key: TopicPartition, error: ErrorCode) -> PartitionReply {
+        let (storage, dirs) = (self.replicas.storage(), &self.replicas.node().info().log_dirs);
+        let home = storage.home(key).filter(|dir| dirs.are_several() && dirs.all()[*dir].failure().is_none());
+        let logs = home.map(|dir| LogLocation { dir, size_bytes: 0, offset_lag: None });
+        PartitionReply::Located { error, logs: logs.into_iter().collect() }
     }
 
     fn handle_call(

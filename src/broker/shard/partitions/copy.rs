@@ -21,9 +21,6 @@ use std::time::Duration;
 /// How long a follower waits until copied records are durable, before it fetches more.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same with several directories. A response has partitions of all disks, and one disk must not hold up the others.
-const SHARED_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
-
 /// What a response has changed.
 #[derive(Default)]
 pub(super) struct Copied {
@@ -109,29 +106,21 @@ pub(super) async fn report_when_flushed(
             })
         })
     };
-    let (node, are_several) = (replicas.node(), replicas.node().info().log_dirs.are_several());
-    let timeout = if are_several { SHARED_FLUSH_TIMEOUT } else { FLUSH_TIMEOUT };
-    if !reports_flushes(&replicas)
-        || !node.within(timeout, replicas.storage().wait_for_commits(&flushed)).await
-    {
+    let (node, storage) = (replicas.node(), replicas.storage());
+    if !reports_flushes(&replicas) || !node.within(FLUSH_TIMEOUT, storage.wait_for_commits(&flushed)).await {
         // Wait for room in the append buffer, or a follower with a slow disk would fill its memory with records.
-        let room = replicas.storage().append_room();
-        replicas.storage().wait_for_commits(|| flushed() || room.has_room()).await;
+        storage
+            .wait_for_commits(|| flushed() || ends.iter().all(|(key, _)| storage.of(*key).room() > 0))
+            .await;
     }
     let moved: Vec<_> = ends.iter().map(|(key, _)| *key).collect();
     let result = CopyResult { positions: fetch_positions(&replicas, &moved), moved, failed };
-    let is_late = are_several && reports_flushes(&replicas) && !flushed();
     node.with_outbox(|out| out.send_local(ToReplication::Copied { session, result }));
-    if is_late && node.within(FLUSH_TIMEOUT, replicas.storage().wait_for_commits(&flushed)).await {
-        node.with_outbox(|out| {
-            out.send_local(ToReplication::Moved(ends.iter().map(|(key, _)| *key).collect()))
-        });
-    }
 }
 
 /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
 pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
-    let mut moved_starts = Vec::new();
+    let (mut moved_starts, are_several) = (Vec::new(), replicas.node().info().log_dirs.are_several());
     let position = |&key: &TopicPartition| {
         let mut partition = replicas.get_mut(key).filter(|it| it.state() == LogState::Online)?;
         let mut position = partition.replica().fetch_position()?;
@@ -146,7 +135,8 @@ pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) 
         }
         let (high_watermark, may_begin) =
             (partition.replica().log().high_watermark(), !is_moving || start < position.offset);
-        Some(ReplicaPosition { partition: key, position, high_watermark, may_begin })
+        let dir = if are_several { replicas.storage().home(key)? } else { 0 };
+        Some(ReplicaPosition { partition: key, position, high_watermark, may_begin, dir })
     };
     let mut positions = Vec::with_capacity(keys.len());
     positions.extend(keys.iter().filter_map(position));

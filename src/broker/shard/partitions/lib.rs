@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `reader` | finds batches in the cache, on the disk or in the object store, for all who read |
+//! | `paused` | holds back the producers of a disk without room |
 //! | `disk_reads` | limits the memory of consumers' reads from the disk |
 //! | `producer_memory`, `copied_producers` | keep the state of producers within its pool |
 //! | `storage` | starts the engine, handles its events and answers its questions |
@@ -37,6 +38,7 @@ mod mirror_log;
 mod node_metrics;
 mod offline;
 mod offsets;
+mod paused;
 mod produce;
 mod producer_memory;
 mod reader;

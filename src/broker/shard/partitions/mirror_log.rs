@@ -77,6 +77,11 @@ impl MirrorLog for MirrorLogs {
         self.led(key).filter(|_| is_ready)
     }
 
+    fn has_room(&self, key: TopicPartition) -> bool {
+        // The link itself waits for an only disk, so that its next fetch overlaps with the writes.
+        !self.replicas.node().info().log_dirs.are_several() || self.replicas.storage().of(key).room() > 0
+    }
+
     fn awaits_uploads(&self, key: TopicPartition) -> bool {
         self.replicas.with(key, |it| it.tier().waiting_bytes).is_some_and(|bytes| {
             let conf = self.replicas.reader(key).conf().clone();

@@ -2,12 +2,14 @@
 //!
 //! The results tell "not yet" (`ReadError`) from "never" (`Found::Absent`), so no caller has to interpret empty bytes.
 
-use super::disk_reads::{DiskReads, unreserved_bytes};
+use super::disk_reads::{DiskReads, ReadProgress, unreserved_bytes};
 use bytes::Bytes;
+use futures_lite::future::or;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
+use ringlog_base::notify::OneShot;
 use ringlog_base::{ErrorCode, Offset, TopicPartition};
-use ringlog_io::ObjectError;
+use ringlog_io::{ObjectError, World};
 use ringlog_shard_replicas::remote::{Missing, RemoteLog, RemoteRead};
 use ringlog_shard_replicas::{Partition, Replicas};
 use ringlog_storage::{ReadOutcome, ReadPlan, StorageError};
@@ -15,6 +17,7 @@ use ringlog_tier::Aborted;
 use std::fmt;
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The batches that a caller asks for.
 pub(super) struct Wanted {
@@ -120,16 +123,32 @@ fn only_in_store(partition: &Partition, offsets: &Range<Offset>) -> Option<Range
     Some(offsets.start..offsets.end.min(partition.replica().log().log_start())).filter(|it| !it.is_empty())
 }
 
+/// Counts reads as in progress until it is dropped.
+struct Reading<'a> {
+    progress: &'a ReadProgress,
+    begun: (Duration, Duration),
+    world: &'a World,
+}
+
+impl Drop for Reading<'_> {
+    fn drop(&mut self) {
+        self.progress.end(self.begun, self.world.mono());
+    }
+}
+
 pub(super) struct Reader {
     replicas: Rc<Replicas>,
     remote: Rc<dyn RemoteLog>,
-    disk_reads: DiskReads,
+    /// One for each log directory.
+    disks: Vec<(DiskReads, ReadProgress)>,
 }
 
 impl Reader {
     pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
-        let disk_reads = DiskReads::new(replicas.node().pool(PoolKind::Work).clone());
-        Rc::new(Reader { replicas: replicas.clone(), remote, disk_reads })
+        let (pool, dirs) =
+            (replicas.node().pool(PoolKind::Work), replicas.node().info().log_dirs.all().len());
+        let disks = (0..dirs).map(|_| (DiskReads::new(pool.clone(), dirs), ReadProgress::new())).collect();
+        Rc::new(Reader { replicas: replicas.clone(), remote, disks })
     }
 
     /// Plans a read without waiting, and begins the download that it needs. At least one offset must be wanted.
@@ -238,7 +257,7 @@ impl Reader {
     }
 
     /// Performs a client's reads when the reads of other clients leave enough memory. `from_disk` has the partitions
-    /// whose plans need the disk.
+    /// whose plans need the disk. They are in the same directory.
     pub(super) async fn in_turn<T>(
         &self,
         from_disk: &[TopicPartition],
@@ -247,8 +266,47 @@ impl Reader {
         let Some(first) = from_disk.first() else { return Ok(reads.await) };
         let batch_bytes = self.replicas.with(*first, |it| it.replica().log().rules().max_message_bytes);
         let bytes = unreserved_bytes(from_disk.len(), batch_bytes.unwrap_or_default());
-        let _turn = self.disk_reads.begin(bytes).await.ok_or(ReadError::Busy)?;
+        let ((turns, progress), world) = (&self.disks[self.dir_of(*first)], self.replicas.node().world());
+        let _turn = turns.begin(bytes).await.ok_or(ReadError::Busy)?;
+        let _reading = Reading { progress, begun: progress.begin(world.mono()), world };
         Ok(reads.await)
+    }
+
+    pub(super) fn dir_of(&self, key: TopicPartition) -> usize {
+        if self.disks.len() == 1 { 0 } else { self.replicas.storage().home(key).unwrap_or(0) }
+    }
+
+    /// Whether a partition is on one of several disks, and clients shouldn't wait for that disk's reads.
+    pub(super) fn is_stalled(&self, key: TopicPartition) -> bool {
+        self.disks.len() > 1 && self.time_left(self.dir_of(key)).is_zero()
+    }
+
+    fn time_left(&self, dir: usize) -> Duration {
+        self.disks[dir].1.time_left(self.replicas.node().world().mono())
+    }
+
+    /// Like `in_turn`, but fails if one of several disks stalls. The reads then keep their turn, and end in the background.
+    pub(super) async fn unless_stalled<T: 'static>(
+        self: &Rc<Self>,
+        from_disk: Vec<TopicPartition>,
+        reads: impl Future<Output = T> + 'static,
+    ) -> Result<T, ReadError> {
+        let Some(&first) = from_disk.first().filter(|_| self.disks.len() > 1) else {
+            return self.in_turn(&from_disk, reads).await;
+        };
+        let (world, dir, result) = (self.replicas.node().world(), self.dir_of(first), OneShot::default());
+        if self.is_stalled(first) {
+            return Err(ReadError::Busy);
+        }
+        let (this, sender) = (self.clone(), result.clone());
+        world.spawn(async move { sender.send(this.in_turn(&from_disk, reads).await) });
+        let stalled = async {
+            while let Some(time) = Some(self.time_left(dir)).filter(|time| !time.is_zero()) {
+                world.sleep(time).await;
+            }
+            Err(ReadError::Busy)
+        };
+        or(result.receive(), stalled).await
     }
 
     /// The first batches within some offsets, for the broker's own work. `None` if all offsets are absent.

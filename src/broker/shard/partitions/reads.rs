@@ -205,19 +205,22 @@ impl Reads {
         replies: &mut [(u32, ReadReply)],
     ) {
         while !cold.is_empty() {
-            let some = &cold[..cold.len().min(self.node.conf().fetch_disk_reads)];
+            let some = self.next_group(round, &mut cold);
             let (places, keys): (Vec<_>, Vec<_>) = some.iter().map(|read| (read.place, read.key)).unzip();
             let reserved: usize = some.iter().map(|read| read.max_bytes).sum();
-            let reads = join_all(cold.drain(..keys.len()).map(async |ColdRead { key, plan, .. }| {
-                let mut found = self.reader.run(key, plan, round.first_batch_bytes_max(key)).await;
-                if let Ok(Found::Batches(records)) = &mut found {
-                    detach_short(records);
+            let read = |ColdRead { key, plan, .. }| {
+                let (reader, first_bytes_max) = (self.reader.clone(), round.first_batch_bytes_max(key));
+                async move {
+                    let mut found = reader.run(key, plan, first_bytes_max).await;
+                    if let Ok(Found::Batches(records)) = &mut found {
+                        detach_short(records);
+                    }
+                    found
                 }
-                found
-            }));
-            let Ok(outcomes) =
-                self.reader.in_turn(if round.is_consumer() { &keys } else { &[] }, reads).await
-            else {
+            };
+            let reads = join_all(Vec::from_iter(some.into_iter().map(read)));
+            let in_turn = if round.is_consumer() { keys.clone() } else { Vec::new() };
+            let Ok(outcomes) = self.reader.unless_stalled(in_turn, reads).await else {
                 places.iter().for_each(|place| replies[*place].1.deferral = Some(Deferral::Disk));
                 continue;
             };
@@ -235,6 +238,13 @@ impl Reads {
                 break;
             }
         }
+    }
+
+    /// Takes the reads that run together. Those of a consumer share a turn, and so need the same disk.
+    fn next_group(&self, round: &ReadRound, cold: &mut Vec<ColdRead>) -> Vec<ColdRead> {
+        let dir = self.reader.dir_of(cold[0].key);
+        let joins = |read: &mut ColdRead| !round.is_consumer() || self.reader.dir_of(read.key) == dir;
+        cold.extract_if(.., joins).take(self.node.conf().fetch_disk_reads).collect()
     }
 
     /// Sends the replies of a read attempt. Registers a consumer's fetch to be woken by new records in the same step, so
@@ -372,6 +382,11 @@ fn plan_read(
     let plan = (has_records && (op.max_bytes > 0 || whole))
         .then(|| planner.plan(partition, bounds.from..bounds.upto, op));
     let (plan, deferral) = match plan.transpose() {
+        Ok(Some(plan))
+            if plan.needs_disk() && op.follower.is_none() && planner.reader.is_stalled(partition.key()) =>
+        {
+            (None, Some(Deferral::Disk))
+        }
         Ok(Some(plan)) if planner.must_announce(&plan) => return None,
         Ok(plan) => (plan, None),
         Err(ReadError::Downloading) => (None, Some(Deferral::Download)),

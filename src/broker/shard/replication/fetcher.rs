@@ -1,7 +1,7 @@
 //! Fetches from leaders. A response leads to an append, and its flush to the next fetch, each by one message. A task for
 //! each leader does the rest: it gives new and interrupted replicas to the sessions (`follower_session`), and ends pauses.
 
-use super::follower_session::{NextFetch, Received, SessionKind};
+use super::follower_session::{Lane, NextFetch, Received, SessionKind};
 use super::leaders::Leader;
 use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
@@ -30,10 +30,10 @@ impl Replication {
             // The changes so far are all handled below.
             poll_once(leader.woken()).await;
             self.update_sessions(&leader).await;
-            let resumptions = self
-                .node
-                .with_outbox(|out| SessionKind::ALL.map(|kind| self.send_fetches(&leader, kind, out)));
-            let deadline = resumptions.into_iter().chain([leader.followed().deadline()]).flatten().min();
+            let resumption = self.node.with_outbox(|out| {
+                leader.lanes().filter_map(|lane| self.send_fetches(&leader, lane, out)).min()
+            });
+            let deadline = resumption.into_iter().chain(leader.followed().deadline()).min();
             match deadline {
                 Some(at) => or(leader.woken(), world.sleep(at.saturating_sub(world.mono()))).await,
                 None => leader.woken().await,
@@ -41,7 +41,7 @@ impl Replication {
         }
     }
 
-    /// Gives each replica that may have changed to the session for its kind, and takes it from the other sessions.
+    /// Gives each replica that may have changed to the session for its kind and disk, and takes it from the other sessions.
     async fn update_sessions(&self, leader: &Leader) {
         let (keys, is_review) = leader.take_changed(self.node.world().mono());
         if keys.is_empty() {
@@ -69,12 +69,12 @@ impl Replication {
             } else if is_review {
                 leader.set_settled(key);
             }
-            for kind in SessionKind::ALL {
-                let mut session = leader.session(kind);
-                if own_kind == SessionKind::InSync && kind != own_kind && session.has(key) {
+            for lane in leader.lanes() {
+                let mut session = leader.session(lane);
+                if own_kind == SessionKind::InSync && lane.kind != own_kind && session.has(key) {
                     leader.note_progress(self.node.world().mono());
                 }
-                session.update(key, position.filter(|_| kind == own_kind));
+                session.update(key, position.filter(|it| lane == Lane::new(own_kind, it.dir)));
             }
         }
     }
@@ -84,12 +84,14 @@ impl Replication {
     }
 
     /// Sends the fetches that a session wants to send. Returns when the session goes on, if it has to pause.
-    fn send_fetches(&self, leader: &Leader, kind: SessionKind, out: &mut Outbox) -> Option<Duration> {
+    fn send_fetches(&self, leader: &Leader, lane: Lane, out: &mut Outbox) -> Option<Duration> {
         let now = self.node.world().mono();
         let (mut limits, mut pause) = (None, None);
-        if !leader.session(kind).is_empty() {
-            limits = Some(self.window_limits(kind));
-            if let Some(throttle) = (kind == SessionKind::Throttled).then(|| self.own_throttle()).flatten() {
+        if !leader.session(lane).is_empty() {
+            limits = Some(self.window_limits(lane.kind));
+            if let Some(throttle) =
+                (lane.kind == SessionKind::Throttled).then(|| self.own_throttle()).flatten()
+            {
                 pause = throttle.pause();
                 limits = limits.filter(|_| pause.is_none()).map(|it| it.at_most(throttle.window_bytes_max()));
             }
@@ -97,19 +99,15 @@ impl Replication {
         if pause.is_some() {
             leader.note_progress(now);
         }
-        while let Some(fetch) = { leader.session(kind).next_fetch(self.fetches.get() + 1, limits, now) } {
+        while let Some(fetch) = { leader.session(lane).next_fetch(self.fetches.get() + 1, limits, now) } {
             self.fetches.set(fetch.session.number);
-            let fetch = Box::new(self.request(kind, fetch));
-            out.send_local(ToPeers::Fetch { to: leader.id(), lane: kind.connection(), fetch });
+            let fetch = Box::new(self.request(lane, fetch));
+            out.send_local(ToPeers::Fetch { to: leader.id(), lane: lane.kind.connection(), fetch });
         }
-        leader.session(kind).paused_until().or(pause.map(|pause| now + pause))
+        leader.session(lane).paused_until().or(pause.map(|pause| now + pause))
     }
 
-    fn request(
-        &self,
-        kind: SessionKind,
-        NextFetch { session, positions, max_bytes }: NextFetch,
-    ) -> ReplicaFetch {
+    fn request(&self, lane: Lane, NextFetch { session, positions, max_bytes }: NextFetch) -> ReplicaFetch {
         let conf = &self.node.conf().cluster;
         let read = |ReplicaPosition { partition, position, high_watermark, .. }| ReplicaRead {
             partition,
@@ -127,19 +125,19 @@ impl Replication {
         ReplicaFetch {
             broker_epoch: self.node.broker_epoch().unwrap_or(BrokerEpoch(-1)),
             max_wait_ms: i32::try_from(conf.fetch_wait.as_millis()).unwrap_or(i32::MAX),
-            min_bytes: if kind == SessionKind::InSync { conf.fetch_min_bytes } else { 1 },
+            min_bytes: if lane.kind == SessionKind::InSync { conf.fetch_min_bytes } else { 1 },
             max_bytes: max_bytes.min(conf.fetch_response_bytes.max(1)),
             partitions: positions.into_iter().map(read).collect(),
             session: Some(session),
-            ..ReplicaFetch::empty(self.node.id(), self.node.shard_id(), kind.lane())
+            ..ReplicaFetch::empty(self.node.id(), self.node.shard_id(), lane.number())
         }
     }
 
     /// Sends a session's next fetches, unless the task has to update the session first.
-    fn continue_session(&self, leader: &Leader, kind: SessionKind, out: &mut Outbox) {
+    fn continue_session(&self, leader: &Leader, lane: Lane, out: &mut Outbox) {
         if self.node.is_draining()
             || leader.followed().has_changed()
-            || self.send_fetches(leader, kind, out).is_some()
+            || self.send_fetches(leader, lane, out).is_some()
         {
             leader.wake();
         }
@@ -152,23 +150,23 @@ impl Replication {
         result: Result<ReplicaFetchReply, PeerError>,
         out: &mut Outbox,
     ) {
-        let (leader, kind) = (self.leader(session.leader), SessionKind::of(session.lane));
-        if let (Ok(reply), SessionKind::Throttled) = (&result, kind) {
+        let (leader, lane) = (self.leader(session.leader), Lane::of(session.lane));
+        if let (Ok(reply), SessionKind::Throttled) = (&result, lane.kind) {
             self.own_throttle().inspect(|throttle| throttle.spend(&reply.partitions));
         }
-        leader.session(kind).complete(number, result, self.node.world().mono());
-        while let Some(received) = { leader.session(kind).receive() } {
-            self.take_response(&leader, kind, received, out);
+        leader.session(lane).complete(number, result, self.node.world().mono());
+        while let Some(received) = { leader.session(lane).receive() } {
+            self.take_response(&leader, lane, received, out);
         }
-        self.continue_session(&leader, kind, out);
+        self.continue_session(&leader, lane, out);
     }
 
-    fn take_response(&self, leader: &Leader, kind: SessionKind, received: Received, out: &mut Outbox) {
+    fn take_response(&self, leader: &Leader, lane: Lane, received: Received, out: &mut Outbox) {
         let Received { data, has_more, error, released } = received;
         if !released.is_empty() {
             leader.note_changed(released);
         }
-        if kind == SessionKind::InSync {
+        if lane.kind == SessionKind::InSync {
             leader.set_failing(error.is_some());
         } else if let Some(has_more) = has_more {
             self.judge_catch_up(leader, has_more, data.iter().any(|(_, data)| !data.records.is_empty()));
@@ -184,7 +182,7 @@ impl Replication {
         }
         if !data.is_empty() {
             out.send_local(ToPartitions::Copy {
-                session: SessionId { leader: leader.id(), lane: kind.lane() },
+                session: SessionId { leader: leader.id(), lane: lane.number() },
                 data,
             });
         }
@@ -204,23 +202,23 @@ impl Replication {
 
     /// Reports the flush of a response. If a replica has left the session meanwhile, its new session reports it.
     pub(super) fn take_copied(self: &Rc<Self>, session: SessionId, result: CopyResult, out: &mut Outbox) {
-        let (leader, kind) = (self.leader(session.leader), SessionKind::of(session.lane));
+        let (leader, lane) = (self.leader(session.leader), Lane::of(session.lane));
         for (key, error) in result.failed {
             leader.interrupt(key);
             self.pause(&leader, key, error);
         }
-        leader.session(kind).flushed();
+        leader.session(lane).flushed();
         let mut positions = result.positions.into_iter().peekable();
         for key in result.moved {
             let position = positions.next_if(|it| it.partition == key);
             let is_settled = |it: &ReplicaPosition| {
-                kind == SessionKind::InSync && it.position.flushed >= it.position.offset
+                lane == Lane::new(SessionKind::InSync, it.dir) && it.position.flushed >= it.position.offset
             };
-            if !position.filter(is_settled).is_some_and(|it| leader.session(kind).report(it)) {
+            if !position.filter(is_settled).is_some_and(|it| leader.session(lane).report(it)) {
                 leader.note_changed([key]);
             }
         }
-        self.continue_session(&leader, kind, out);
+        self.continue_session(&leader, lane, out);
     }
 
     fn pause(&self, leader: &Leader, key: TopicPartition, error: ErrorCode) {

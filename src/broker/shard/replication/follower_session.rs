@@ -2,6 +2,7 @@
 //! flight, and when the next one is sent.
 
 use super::window::{Transfer, Window, WindowLimits};
+use ringlog_base::limits::PEER_PIPELINE_MAX;
 use ringlog_base::{PartitionMap, SortedMap, TopicPartition};
 use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetchReply, SessionReply};
 use ringlog_replica::FetchPosition;
@@ -11,6 +12,9 @@ use std::time::Duration;
 
 /// Maximum number of a session's fetches in flight. Each gets an equal share of the window.
 const FETCHES_MAX: usize = 8;
+
+/// The same for the sessions of all disks together. A leader reads no further request of a connection that has too many.
+const CONNECTION_FETCHES_MAX: usize = PEER_PIPELINE_MAX / 2;
 
 /// A small window is divided among fewer fetches, because a response has at least one whole batch.
 const FETCH_BYTES_MIN: usize = 32 * 1024;
@@ -32,23 +36,6 @@ impl SessionKind {
     pub(super) const ALL: [SessionKind; 3] =
         [SessionKind::InSync, SessionKind::CatchUp, SessionKind::Throttled];
 
-    /// The value of `ReplicaFetch::lane`. The numbers are those of 0.3.0.
-    pub(super) fn lane(self) -> i8 {
-        match self {
-            SessionKind::InSync => 0,
-            SessionKind::CatchUp => 17,
-            SessionKind::Throttled => 18,
-        }
-    }
-
-    pub(super) fn of(lane: i8) -> Self {
-        Self::ALL.into_iter().find(|kind| kind.lane() == lane).expect("this shard has sent the fetch")
-    }
-
-    pub(super) fn catches_up(lane: i8) -> bool {
-        lane >= SessionKind::CatchUp.lane()
-    }
-
     pub(super) fn connection(self) -> PeerLane {
         if self == SessionKind::InSync { PeerLane::Replication } else { PeerLane::CatchUp }
     }
@@ -57,6 +44,56 @@ impl SessionKind {
         if self == SessionKind::InSync { Window::for_in_sync() } else { Window::for_catch_up() }
     }
 }
+
+/// One of a shard's sessions with a leader. A session asks for more only when its last records are on the disk, so each log
+/// directory has sessions of its own. A slow disk then holds back only its own replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lane {
+    pub(super) kind: SessionKind,
+    pub(super) disk: usize,
+}
+
+impl Lane {
+    /// Further directories share the sessions of these.
+    pub(super) const DISKS_MAX: usize = 16;
+    /// The lowest `ReplicaFetch::lane` of replicas that aren't in sync.
+    const CATCH_UP: usize = 17;
+
+    pub(super) fn new(kind: SessionKind, dir: usize) -> Self {
+        Lane { kind, disk: dir % Self::DISKS_MAX }
+    }
+
+    pub(super) fn all(disks: usize) -> impl Iterator<Item = Lane> {
+        (0..disks).flat_map(|disk| SessionKind::ALL.map(|kind| Lane { kind, disk }))
+    }
+
+    /// The place in `all`.
+    pub(super) fn index(self) -> usize {
+        self.disk * SessionKind::ALL.len() + self.kind as usize
+    }
+
+    /// The value of `ReplicaFetch::lane`.
+    pub(super) fn number(self) -> i8 {
+        let number = match self.kind {
+            SessionKind::InSync => self.disk,
+            SessionKind::CatchUp => Self::CATCH_UP + 2 * self.disk,
+            SessionKind::Throttled => Self::CATCH_UP + 2 * self.disk + 1,
+        };
+        i8::try_from(number).expect("there are few disks")
+    }
+
+    pub(super) fn of(number: i8) -> Self {
+        Self::all(Self::DISKS_MAX)
+            .find(|lane| lane.number() == number)
+            .expect("this shard has sent the fetch")
+    }
+
+    pub(super) fn catches_up(number: i8) -> bool {
+        usize::try_from(number).is_ok_and(|number| number >= Self::CATCH_UP)
+    }
+}
+
+const _: () = assert!(Lane::DISKS_MAX <= Lane::CATCH_UP && 2 * Lane::DISKS_MAX <= CONNECTION_FETCHES_MAX);
 
 /// A partition as the leader knows it.
 #[derive(Debug)]
@@ -113,6 +150,8 @@ pub(super) struct Received {
 #[derive(Debug)]
 pub(super) struct FollowerSession {
     kind: SessionKind,
+    /// The number of disks that have sessions of this kind.
+    disks: usize,
     named: PartitionMap<Named>,
     /// What the next fetch names: a position, or `None` for a partition that leaves the session.
     changes: SortedMap<TopicPartition, Option<ReplicaPosition>>,
@@ -137,9 +176,10 @@ pub(super) struct FollowerSession {
 }
 
 impl FollowerSession {
-    pub(super) fn new(kind: SessionKind) -> Self {
+    pub(super) fn new(kind: SessionKind, disks: usize) -> Self {
         FollowerSession {
             kind,
+            disks,
             named: PartitionMap::new(),
             changes: SortedMap::new(),
             last: 0,
@@ -216,7 +256,8 @@ impl FollowerSession {
         self.paused_until.take_if(|until| *until <= now);
         if self.is_empty() && self.calls.is_empty() && self.last != 0 {
             // The network may be different when the session is needed again.
-            *self = FollowerSession { unflushed: self.unflushed, ..FollowerSession::new(self.kind) };
+            *self =
+                FollowerSession { unflushed: self.unflushed, ..FollowerSession::new(self.kind, self.disks) };
         }
         // A new session waits for the flushes, which its first fetch then reports.
         if self.is_empty() || self.paused_until.is_some() || self.last == 0 && self.unflushed > 0 {
@@ -257,7 +298,7 @@ impl FollowerSession {
         if !self.is_confirmed {
             return (1, window / 2);
         }
-        let bytes = (window / FETCHES_MAX).max(FETCH_BYTES_MIN);
+        let bytes = (window / FETCHES_MAX.min(CONNECTION_FETCHES_MAX / self.disks)).max(FETCH_BYTES_MIN);
         ((window / bytes.max(self.last_bytes)).max(1), bytes.min(window))
     }
 

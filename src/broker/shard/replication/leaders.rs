@@ -1,7 +1,7 @@
 //! What one shard of a follower knows about each broker from which it fetches.
 
 use super::Replication;
-use super::follower_session::{FollowerSession, SessionKind};
+use super::follower_session::{FollowerSession, Lane, SessionKind};
 use super::review::Review;
 use super::window::WindowLimits;
 use ringlog_base::notify::Notify;
@@ -29,7 +29,8 @@ const IN_SYNC_BYTES: usize = 2 * 1024 * 1024;
 pub(super) struct Leader {
     id: NodeId,
     followed: RefCell<Followed>,
-    sessions: [RefCell<FollowerSession>; SessionKind::ALL.len()],
+    /// In the order of `Lane::all`.
+    sessions: Vec<RefCell<FollowerSession>>,
     /// Notified when a position may have changed, or a session has something to do.
     changed: Notify,
     /// When replicas that aren't in sync last came closer to it, or had to wait for this broker's throttle.
@@ -70,12 +71,14 @@ impl Followed {
 }
 
 impl Leader {
-    fn new(id: NodeId, now: Duration) -> Self {
+    fn new(id: NodeId, disks: usize, now: Duration) -> Self {
         let (all, changed, paused) = Default::default();
         Leader {
             id,
             followed: RefCell::new(Followed { all, changed, paused, review: Review::new(now) }),
-            sessions: SessionKind::ALL.map(|kind| RefCell::new(FollowerSession::new(kind))),
+            sessions: Lane::all(disks)
+                .map(|lane| RefCell::new(FollowerSession::new(lane.kind, disks)))
+                .collect(),
             changed: Notify::default(),
             progress_at: Cell::new(now),
             problem: RefCell::default(),
@@ -125,8 +128,12 @@ impl Leader {
         self.is_failing.set(is_failing);
     }
 
-    pub(super) fn session(&self, kind: SessionKind) -> RefMut<'_, FollowerSession> {
-        self.sessions[kind as usize].borrow_mut()
+    pub(super) fn lanes(&self) -> impl Iterator<Item = Lane> {
+        Lane::all(self.sessions.len() / SessionKind::ALL.len())
+    }
+
+    pub(super) fn session(&self, lane: Lane) -> RefMut<'_, FollowerSession> {
+        self.sessions[lane.index()].borrow_mut()
     }
 
     pub(super) fn note_changed(&self, keys: impl IntoIterator<Item = TopicPartition>) {
@@ -136,7 +143,7 @@ impl Leader {
 
     /// Discards what the leader has sent for a partition.
     pub(super) fn interrupt(&self, key: TopicPartition) {
-        SessionKind::ALL.into_iter().for_each(|kind| self.session(kind).interrupt(key));
+        self.sessions.iter().for_each(|session| session.borrow_mut().interrupt(key));
     }
 
     /// Fetches an interrupted partition again: at once, or from the given time on.
@@ -200,17 +207,23 @@ impl Replication {
         let part =
             |sessions: usize| self.node.conf().memory.replication_part_bytes / shards / sessions.max(1);
         if kind == SessionKind::InSync {
-            return WindowLimits { min: 4 * min, max: part(leaders.len()).max(IN_SYNC_BYTES) };
+            return WindowLimits { min: 4 * min, max: part(leaders.len() * self.disks()).max(IN_SYNC_BYTES) };
         }
-        let sessions = leaders.values().flat_map(|leader| &leader.sessions[SessionKind::CatchUp as usize..]);
-        WindowLimits { min, max: part(sessions.filter(|session| !session.borrow().is_empty()).count()) }
+        let sessions = leaders.values().flat_map(|leader| leader.lanes().zip(&leader.sessions));
+        let busy = sessions.filter(|(lane, it)| lane.kind != SessionKind::InSync && !it.borrow().is_empty());
+        WindowLimits { min, max: part(busy.count()) }
+    }
+
+    /// The number of disks that have sessions of their own.
+    fn disks(&self) -> usize {
+        self.node.info().log_dirs.all().len().min(Lane::DISKS_MAX)
     }
 
     /// Returns the state for a leader. The first call for a broker starts the tasks that fetch from it.
     pub(super) fn leader(self: &Rc<Self>, id: NodeId) -> Rc<Leader> {
         let world = self.node.world();
         let start = || {
-            let leader = Rc::new(Leader::new(id, world.mono()));
+            let leader = Rc::new(Leader::new(id, self.disks(), world.mono()));
             world.spawn(self.clone().fetch_task(leader.clone()));
             world.spawn(self.clone().stall_task(leader.clone()));
             leader

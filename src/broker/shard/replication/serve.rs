@@ -4,7 +4,7 @@
 //! Each session has a task, which answers its fetches in their order. `leader_session` decides what is read. Records are
 //! read only when the connection has room for them (`reply_room`).
 
-use super::follower_session::SessionKind;
+use super::follower_session::Lane;
 use super::leader_session::LeaderSession;
 use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
@@ -122,7 +122,7 @@ impl Replication {
     fn begin_session(self: &Rc<Self>, connection: u64, fetch: &ReplicaFetch) -> Rc<Inbox> {
         let (inbox, mut served) = (Rc::new(Inbox::default()), self.served.borrow_mut());
         served.last += 1;
-        let (set, follower, catches_up) = (served.last, fetch.replica, SessionKind::catches_up(fetch.lane));
+        let (set, follower, catches_up) = (served.last, fetch.replica, Lane::catches_up(fetch.lane));
         served.by_id.insert(set, inbox.clone());
         served.by_lane.insert((connection, fetch.lane), inbox.clone());
         drop(served);

@@ -41,10 +41,15 @@ struct Pair {
 impl Pair {
     /// A confirmed session of partitions whose logs are empty on the follower.
     fn new(kind: SessionKind, ends: &[Offset]) -> Self {
-        let leader = LeaderSession::new(NodeId(2), SessionKind::catches_up(kind.lane()), NOW);
+        let leader = LeaderSession::new(NodeId(2), kind != SessionKind::InSync, NOW);
         let ends = (0..).map(key).zip(ends.iter().copied()).collect();
-        let mut pair =
-            Pair { follower: FollowerSession::new(kind), leader, ends, waiting: VecDeque::new(), number: 0 };
+        let mut pair = Pair {
+            follower: FollowerSession::new(kind, 1),
+            leader,
+            ends,
+            waiting: VecDeque::new(),
+            number: 0,
+        };
         (0..).take(pair.ends.len()).for_each(|partition| pair.place(partition, 0));
         pair.send();
         if kind == SessionKind::CatchUp {
@@ -70,7 +75,7 @@ impl Pair {
         };
         self.follower.update(
             partition,
-            Some(ReplicaPosition { partition, position, high_watermark: 0, may_begin: true }),
+            Some(ReplicaPosition { partition, position, high_watermark: 0, may_begin: true, dir: 0 }),
         );
     }
 

@@ -4,7 +4,7 @@ use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::pauses::Awaited;
 use ringlog_api::PlanContinuation;
-use ringlog_base::{Call, Origin, ReplyTo};
+use ringlog_base::{Call, Origin, ReplyTo, SortedMap};
 use ringlog_group::call::GroupReply;
 use ringlog_replica::call::PartitionReply;
 use ringlog_shard_context::message::{BrokerCalls, ToInterBroker, ToRequests, Waited};
@@ -27,6 +27,8 @@ pub(super) struct PendingCalls {
     groups: Sets<GroupReply>,
     txns: Sets<TxnReply>,
     shares: Sets<ShareOpReply>,
+    /// The calls to partitions that have paused their connection, and for how many disks.
+    paused: RefCell<SortedMap<u64, (Rc<Connection>, usize)>>,
 }
 
 type Sets<R> = RefCell<CallSets<R, (Ticket, PlanContinuation<Vec<R>>)>>;
@@ -89,7 +91,13 @@ impl Default for PendingCalls {
         fn sets<R>() -> Sets<R> {
             RefCell::new(CallSets::new(CallingPart::Requests))
         }
-        PendingCalls { partitions: sets(), groups: sets(), txns: sets(), shares: sets() }
+        PendingCalls {
+            partitions: sets(),
+            groups: sets(),
+            txns: sets(),
+            shares: sets(),
+            paused: RefCell::default(),
+        }
     }
 }
 
@@ -105,11 +113,36 @@ impl PendingCalls {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        let PendingCalls { partitions, groups, txns, shares } = self;
+        let PendingCalls { partitions, groups, txns, shares, .. } = self;
         partitions.borrow().is_empty()
             && groups.borrow().is_empty()
             && txns.borrow().is_empty()
             && shares.borrow().is_empty()
+    }
+
+    /// See `ToRequests::Pause`. The calls of a connection that has ended are unknown.
+    pub(super) fn pause(&self, set: u64) {
+        let mut paused = self.paused.borrow_mut();
+        if let Some((_, disks)) = paused.get_mut(&set) {
+            *disks += 1;
+        } else if let Some((ticket, _)) = self.partitions.borrow().get(set) {
+            ticket.connection.begin_job();
+            paused.insert(set, (ticket.connection.clone(), 1));
+        }
+    }
+
+    pub(super) fn resume(&self, set: u64) {
+        let mut paused = self.paused.borrow_mut();
+        let Some((connection, disks)) = paused.get_mut(&set) else { return };
+        *disks -= 1;
+        if *disks == 0 {
+            connection.end_job();
+            paused.remove(&set);
+        }
+    }
+
+    pub(super) fn is_paused(&self, set: u64) -> bool {
+        self.paused.borrow().contains_key(&set)
     }
 
     /// Forgets the pending calls of a connection that has ended. They could otherwise keep their requests in memory for

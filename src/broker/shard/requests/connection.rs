@@ -99,7 +99,8 @@ pub(super) struct Connection {
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     throttled_until: Cell<Option<Duration>>,
     cost: CostEstimate,
-    /// The number of requests that wait for a job or pause between two steps. No further request is read meanwhile.
+    /// The number of requests that wait for a job, pause between two steps, or have filled the backlog of one of several disks.
+    /// No further request is read meanwhile.
     jobs: Cell<usize>,
     fetch: FetchState,
     share: ShareState,

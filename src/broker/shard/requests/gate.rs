@@ -27,8 +27,8 @@ pub(super) struct Conditions {
     pub(super) request_bytes: usize,
     /// The requests beyond `PIPELINE_MAX` on all connections of the shard.
     pub(super) extra_requests: usize,
-    /// A request that is in progress must end before the next frame is read: it isn't a Produce request, or it runs as a
-    /// job.
+    /// A request that is in progress must end before the next frame is read: it isn't a Produce request, it runs as a
+    /// job, or its disk has no room.
     pub(super) is_occupied: bool,
     pub(super) is_throttled: bool,
     /// The logs and the other shards take further work.

@@ -113,6 +113,7 @@ impl Requests {
         let set = self.calls.begin(calls.len(), ticket, then);
         let mut calls = (0..).zip(calls).peekable();
         while calls.peek().is_some() {
+            connection.until(|| !self.calls.is_paused(set)).await;
             self.append_room.wait().await;
             self.wait_for_turn(&connection).await;
             let mut bytes = 0;

@@ -134,6 +134,8 @@ impl Requests {
     pub fn handle(self: &Rc<Self>, message: ToRequests, out: &mut Outbox) {
         match message {
             ToRequests::PartitionReplies(replies) => self.take_partition_replies(replies, out),
+            ToRequests::Pause(set) => self.calls.pause(set),
+            ToRequests::Resume(set) => self.calls.resume(set),
             ToRequests::GroupReplies(replies) => self.take_replies(replies, out),
             ToRequests::TxnReplies(replies) => self.take_replies(replies, out),
             ToRequests::ShareReplies(replies) => self.take_replies(replies, out),

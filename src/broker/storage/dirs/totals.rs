@@ -45,6 +45,17 @@ impl ShardStorage {
         LogStorage::common_room(&self.0.engines)
     }
 
+    /// See `LogStorage::room`.
+    #[must_use]
+    pub fn room_in(&self, dir: usize) -> usize {
+        self.0.engines[dir].room()
+    }
+
+    #[must_use]
+    pub fn has_room_everywhere(&self) -> bool {
+        self.0.engines.iter().all(|engine| engine.room() > 0)
+    }
+
     #[must_use]
     pub fn memory_use(&self) -> StorageMemory {
         self.0.engines.iter().map(LogStorage::memory_use).fold(StorageMemory::default(), |sum, it| {

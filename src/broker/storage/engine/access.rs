@@ -140,8 +140,13 @@ pub struct StorageMemory {
     pub compaction_bytes: usize,
 }
 
-/// Back-pressure: appends should wait while too many appended bytes aren't written yet, while checkpoints lag far
-/// behind, or while a nearly full disk is being freed. Clones share the same state.
+/// With several directories, a shard's backlogs may together exceed their limits by half, and at least by this much.
+const OVERDRAFT_BYTES_MIN: usize = 32 << 20;
+
+/// Whether a shard may take in further records at all. Clones share the same state.
+///
+/// With one directory this is `LogStorage::room`. With several, each writer waits for the room of its own disk, but learns of a
+/// full backlog only by adding to it. All writers wait only if very many do that at once.
 #[derive(Clone)]
 pub struct AppendRoom {
     /// One for each directory.
@@ -153,7 +158,13 @@ pub struct AppendRoom {
 impl AppendRoom {
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.unwritten.iter().all(|it| it.admits(self.unwritten_bytes_max))
+        let (all, max) = (&*self.unwritten, self.unwritten_bytes_max);
+        if let [only] = all {
+            return only.room(max) > 0;
+        }
+        let overdraft: usize =
+            all.iter().filter(|it| !it.is_stuck()).map(|it| it.bytes().saturating_sub(max)).sum();
+        overdraft < (all.len() * max / 2).max(OVERDRAFT_BYTES_MIN)
     }
 
     pub async fn wait(&self) {
@@ -194,12 +205,20 @@ impl LogStorage {
         }
     }
 
+    /// Back-pressure: the bytes that may be appended now. There are none while too many appended bytes aren't written yet,
+    /// while checkpoints lag far behind, or while a nearly full disk is being freed. `wait_for_commits` waits for more.
+    #[must_use]
+    pub fn room(&self) -> usize {
+        let conf = &self.engine.conf;
+        self.engine.journal.unwritten.room(conf.append_bytes / usize::from(conf.shards))
+    }
+
     #[must_use]
     pub fn append_room(&self) -> AppendRoom {
         Self::common_room(std::slice::from_ref(self))
     }
 
-    /// The room that all engines of a shard have.
+    /// The room that the engines of a shard have together.
     pub(crate) fn common_room(all: &[LogStorage]) -> AppendRoom {
         let (engine, conf) = (&all[0].engine, &all[0].engine.conf);
         AppendRoom {

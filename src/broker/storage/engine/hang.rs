@@ -14,8 +14,8 @@ use std::time::Duration;
 /// Replicas leave a disk that has ended no operation for this long. The active controller allows a broker's only disk the
 /// same time.
 pub const HANG_TIME: Duration = Duration::from_millis(2500);
-/// While one engine has no room for appends, the shard reads no requests at all. So that may last only this long without a
-/// commit of any shard (`DiskSilence`).
+/// While an engine has no room for appends, its producers' connections aren't read, although they may have requests for other
+/// disks too. So that may last only this long without a commit of any shard (`DiskSilence`).
 const HOLD_UP_TIME: Duration = Duration::from_millis(500);
 
 impl Engine {

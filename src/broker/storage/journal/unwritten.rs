@@ -36,9 +36,13 @@ impl Unwritten {
         self.bytes.update(|bytes| bytes - len);
     }
 
-    /// Whether an append may go on without waiting.
-    pub(crate) fn admits(&self, bytes_max: usize) -> bool {
-        !self.is_backlogged(bytes_max) || self.is_stuck()
+    /// The bytes that may be appended without waiting. Nobody waits for a journal that is stuck.
+    pub(crate) fn room(&self, bytes_max: usize) -> usize {
+        match self.is_backlogged(bytes_max) {
+            _ if self.is_stuck() => usize::MAX,
+            true => 0,
+            false => bytes_max - self.bytes(),
+        }
     }
 
     pub(crate) fn is_backlogged(&self, bytes_max: usize) -> bool {

@@ -138,6 +138,8 @@ pub struct ReplicaPosition {
     /// False while the log is empty and its start offset isn't durable. A leader that checks the log must see that it is
     /// empty.
     pub may_begin: bool,
+    /// The index of the replica's log directory.
+    pub dir: usize,
 }
 
 /// A fetch session of this shard as a follower.
