@@ -44,14 +44,14 @@ impl Disks {
         !self.0.is_empty() && self.0.iter().all(|dir| dir.is_cordoned)
     }
 
-    /// The topic, the partition and the size of each replica.
+    /// The topic, the partition and the size of each replica that is open.
     pub fn replicas(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         let topics = self.0.iter().flat_map(|dir| &dir.topics);
         topics.flat_map(|topic| {
             topic
                 .partitions
                 .iter()
-                .filter(|it| !it.is_future_key)
+                .filter(|it| !it.is_future_key && it.partition_size >= 0)
                 .map(|it| (&*topic.name, it.partition_index, it.partition_size))
         })
     }

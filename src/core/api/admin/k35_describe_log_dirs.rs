@@ -1,14 +1,15 @@
 //! DescribeLogDirs (key 35), versions 1 to 5: returns the log directories, their free space, and the sizes of their
 //! partitions.
 //!
-//! A null topic list asks for all partitions. A replica that is moving is listed in both directories. There are no
-//! deviations from Apache Kafka.
+//! A null topic list asks for all partitions. A replica that is moving is listed in both directories. Unlike
+//! Apache Kafka, a broker with several directories lists a replica that it can't open, with the size -1, and gives -1 as the
+//! space of a disk that hangs.
 
 use super::{Api, Context, Plan};
 use crate::has_replica;
 use ringlog_base::{ErrorCode, PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::PartitionEntry;
-use ringlog_metrics::dirs::LogDir;
+use ringlog_metrics::dirs::{DirState, LogDir};
 use ringlog_replica::call::{LogLocation, PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::describe_log_dirs_response::{
@@ -65,7 +66,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 
 fn answer(context: &Context<'_>, names: Vec<(Str, TopicPartition)>, replies: &[PartitionReply]) -> Plan {
     let describe = |dir: &LogDir| {
-        let (total_bytes, usable_bytes) = dir.space();
+        let (total_bytes, usable_bytes) = if dir.state() == DirState::Hung { (-1, -1) } else { dir.space() };
         let error = if dir.failure().is_some() { ErrorCode::KafkaStorageError } else { ErrorCode::None };
         let is_cordoned =
             context.header.version >= 5 && context.cluster.is_cordoned(context.node_id(), dir.path());
@@ -80,11 +81,15 @@ fn answer(context: &Context<'_>, names: Vec<(Str, TopicPartition)>, replies: &[P
     };
     let mut results: Vec<_> = context.node.log_dirs.all().iter().map(describe).collect();
     for ((name, key), reply) in names.into_iter().zip(replies) {
-        let PartitionReply::Located { logs, .. } = reply else { continue };
+        let PartitionReply::Located { logs, error } = reply else { continue };
         for &LogLocation { dir, size_bytes, offset_lag } in logs {
             let partition = DescribeLogDirsPartition {
                 partition_index: key.partition.0,
-                partition_size: i64::try_from(size_bytes).unwrap_or(i64::MAX),
+                partition_size: if error.is_ok() {
+                    i64::try_from(size_bytes).unwrap_or(i64::MAX)
+                } else {
+                    -1
+                },
                 offset_lag: offset_lag.unwrap_or(0),
                 is_future_key: offset_lag.is_some(),
             };

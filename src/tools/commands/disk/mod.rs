@@ -8,8 +8,10 @@ use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource};
 use clap::{Args, Subcommand};
 use plan::{Dir, PlannedMove};
+use ringlog_admin::Place;
 use ringlog_admin::cluster::{self, Disks};
 use ringlog_admin::settings::value_of;
+use ringlog_base::SortedSet;
 use ringlog_base::shared_names::CORDON_KEY;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
@@ -20,9 +22,12 @@ use std::time::Duration;
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
 
+/// A problem names at most this many replicas.
+const NAMED_MAX: usize = 10;
+
 #[derive(Clone, Debug, Subcommand)]
 pub enum DiskCommand {
-    /// Fill a broker's log directories in proportion to their sizes, or empty one with --drain.
+    /// Fill a broker's log directories in proportion to their room, or empty one with --drain.
     ///
     /// The replicas stay in service while they move. The command waits for the moves, which go on without it. To limit their
     /// speed, set the broker's replica.alter.log.dirs.io.max.bytes.per.second.
@@ -118,13 +123,14 @@ async fn set_cordon(
     session.change_settings(&broker, &changes).await
 }
 
-/// The partitions in a directory with their sizes: its replicas, or the copies of those that are moving there.
-fn logs_in(dir: &DescribeLogDirsResult, are_copies: bool) -> Vec<(ringlog_admin::Place, u64)> {
+/// The partitions in a directory with their sizes: its replicas, or the copies of those that are moving there. A replica that the
+/// broker can't open has no size.
+fn logs_in(dir: &DescribeLogDirsResult, are_copies: bool) -> Vec<(Place, Option<u64>)> {
     let all = dir.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
     let wanted = all.filter(|(_, it)| it.is_future_key == are_copies);
     wanted
         .map(|(topic, it)| {
-            ((topic.name.to_string(), it.partition_index), it.partition_size.max(0).unsigned_abs())
+            ((topic.name.to_string(), it.partition_index), u64::try_from(it.partition_size).ok())
         })
         .collect()
 }
@@ -143,7 +149,7 @@ async fn wait_for_moves(session: &mut Session, id: i32) -> Result<Disks, ClientE
             return Ok(disks);
         }
         if session.world.mono() >= told + PROGRESS_PAUSE {
-            let copied = bytes(copies.iter().map(|(_, bytes)| bytes).sum());
+            let copied = bytes(copies.iter().filter_map(|(_, bytes)| *bytes).sum());
             eprintln!("broker {id}: {} left, of which {copied} are copied", counted(copies.len(), "move"));
             told = session.world.mono();
         }
@@ -151,17 +157,45 @@ async fn wait_for_moves(session: &mut Session, id: i32) -> Result<Disks, ClientE
     }
 }
 
+/// A directory that is offline or hangs reports no space.
+fn works(dir: &DescribeLogDirsResult) -> bool {
+    dir.error_code == 0 && dir.total_bytes >= 0
+}
+
+/// Describes a problem of some replicas, if there are any.
+fn problem<'a>(places: impl Iterator<Item = &'a Place>, what: &str) -> Option<String> {
+    let names: Vec<_> = places.map(|(topic, partition)| format!("{topic}-{partition}")).collect();
+    let (shown, more) =
+        (names[..names.len().min(NAMED_MAX)].join(", "), if names.len() > NAMED_MAX { ", ..." } else { "" });
+    (!names.is_empty()).then(|| format!("{} ({shown}{more}) {what}", counted(names.len(), "replica")))
+}
+
+/// The replicas that stay in a drained directory although all `moves` succeed.
+fn left_behind(dir: &DescribeLogDirsResult, moves: &[PlannedMove]) -> impl Iterator<Item = String> {
+    let (logs, moved) = (logs_in(dir, false), SortedSet::from_iter(moves.iter().map(|it| &it.place)));
+    let left = |is_open| {
+        logs.iter()
+            .filter(move |it| it.1.is_some() == is_open)
+            .map(|it| &it.0)
+            .filter(|it| !moved.contains(it))
+    };
+    let closed = problem(left(false), "can't be opened, and can't move; `ringlog doctor` says why");
+    closed.into_iter().chain(problem(left(true), "can't move, because the other directories lack room"))
+}
+
 /// Finds a directory whose replicas can move to the others.
 fn drainable<'a>(id: i32, disks: &'a Disks, dir: &str) -> Result<&'a DescribeLogDirsResult, ClientError> {
     let dir = &disks.0[find(id, disks, dir)?];
-    let takes_replicas = |other: &DescribeLogDirsResult| {
-        other.log_dir != dir.log_dir && other.error_code == 0 && !other.is_cordoned
-    };
+    let takes_replicas =
+        |other: &DescribeLogDirsResult| other.log_dir != dir.log_dir && works(other) && !other.is_cordoned;
     if dir.error_code != 0 {
         return Err(unchanged(format!(
             "{} is offline; remove it from log.dirs, and its replicas are copied from other brokers",
             dir.log_dir
         )));
+    }
+    if !works(dir) {
+        return Err(unchanged(format!("the disk of {} doesn't answer", dir.log_dir)));
     }
     if !disks.0.iter().any(takes_replicas) {
         return Err(unchanged(format!(
@@ -187,12 +221,14 @@ async fn balance(
             disks = session.run(cluster::disks(id, None)).await?;
         }
     }
-    disks.0.retain(|dir| dir.error_code == 0);
+    disks.0.retain(works);
     let drained = drain.as_ref().map(|dir| find(id, &disks, dir)).transpose()?;
     let describe = |dir: &DescribeLogDirsResult| {
         let [total_bytes, free_bytes] =
             [dir.total_bytes, dir.usable_bytes].map(|bytes| bytes.max(0).unsigned_abs());
-        Dir { total_bytes, free_bytes, is_cordoned: dir.is_cordoned, replicas: logs_in(dir, false) }
+        let replicas =
+            logs_in(dir, false).into_iter().filter_map(|(place, bytes)| Some((place, bytes?))).collect();
+        Dir { total_bytes, free_bytes, is_cordoned: dir.is_cordoned, replicas }
     };
     let (moves, path) =
         (plan::plan(&disks.0.iter().map(describe).collect::<Vec<_>>(), drained), |dir: usize| {
@@ -212,10 +248,7 @@ async fn balance(
         .fact("broker", id)
         .fact(if dry_run { "would move" } else { "moved" }, moves.len())
         .table(table);
-    let stuck = drained.map_or(0, |dir| logs_in(&disks.0[dir], false).len() - moves.len());
-    report.problems.extend(
-        (stuck > 0).then(|| format!("the other directories lack room for {}", counted(stuck, "replica"))),
-    );
+    report.problems.extend(drained.into_iter().flat_map(|dir| left_behind(&disks.0[dir], &moves)));
     if dry_run {
         return Ok(report);
     }
@@ -229,13 +262,12 @@ async fn balance(
     let replicas_in = |dir: usize| {
         after.0.iter().filter(move |it| it.log_dir.as_str() == path(dir)).flat_map(|it| logs_in(it, false))
     };
-    let placed: ringlog_base::SortedSet<_> =
+    let placed: SortedSet<_> =
         (0..disks.0.len()).flat_map(|dir| replicas_in(dir).map(move |(place, _)| (place, dir))).collect();
-    let failed = moves.iter().filter(|it| !placed.contains(&(it.place.clone(), it.to))).count();
-    report.problems.extend(
-        (failed > 0).then(|| {
-            format!("{} didn't arrive; the log of broker {id} says why", counted(failed, "replica"))
-        }),
-    );
+    let failed = moves.iter().filter(|it| !placed.contains(&(it.place.clone(), it.to)));
+    report.problems.extend(problem(
+        failed.map(|it| &it.place),
+        &format!("didn't arrive; the log of broker {id} says why"),
+    ));
     Ok(report)
 }

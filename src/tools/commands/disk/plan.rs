@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 
 /// A replica counts as at least this large, so that empty replicas are spread too.
 const REPLICA_BYTES_MIN: u64 = 1 << 20;
-/// A move must leave this percentage of its target free.
+/// A move must leave this percentage of its target free. A directory that has less gives up replicas.
 const FREE_PERCENT_MIN: u64 = 10;
 
 /// A directory that is online.
@@ -18,6 +18,18 @@ pub(super) struct Dir {
     pub(super) replicas: Vec<(Place, u64)>,
 }
 
+impl Dir {
+    fn margin(&self) -> u64 {
+        self.total_bytes / 100 * FREE_PERCENT_MIN
+    }
+
+    /// The bytes that replicas may take. Other files on the disk make it smaller.
+    fn capacity(&self) -> u128 {
+        let held: u64 = self.replicas.iter().map(|(_, bytes)| bytes).sum();
+        u128::from((held + self.free_bytes).saturating_sub(self.margin()).max(1))
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PlannedMove {
     pub(super) place: Place,
@@ -27,16 +39,16 @@ pub(super) struct PlannedMove {
 }
 
 /// Empties one directory, as far as the others have room, or else fills the directories that aren't cordoned in proportion to
-/// their sizes. Each replica moves at most once, the largest first, and only if that evens the directories out.
+/// their capacities. Each replica moves at most once, the largest first, and only if that evens the directories out or relieves
+/// one that is nearly full.
 pub(super) fn plan(dirs: &[Dir], drained: Option<usize>) -> Vec<PlannedMove> {
     let weight = |bytes: u64| u128::from(bytes.max(REPLICA_BYTES_MIN));
     let mut loads: Vec<u128> =
         dirs.iter().map(|dir| dir.replicas.iter().map(|(_, bytes)| weight(*bytes)).sum()).collect();
     // The space that a replica leaves is freed only later, so it doesn't count.
-    let mut room: Vec<u64> = dirs
-        .iter()
-        .map(|dir| dir.free_bytes.saturating_sub(dir.total_bytes / 100 * FREE_PERCENT_MIN))
-        .collect();
+    let mut room: Vec<u64> = dirs.iter().map(|dir| dir.free_bytes.saturating_sub(dir.margin())).collect();
+    let mut lack: Vec<u64> = dirs.iter().map(|dir| dir.margin().saturating_sub(dir.free_bytes)).collect();
+    let capacities: Vec<u128> = dirs.iter().map(Dir::capacity).collect();
     let (mut replicas, mut of_topic) = (Vec::new(), SortedMap::<(&str, usize), usize>::new());
     for (from, dir) in dirs.iter().enumerate() {
         for (place, bytes) in &dir.replicas {
@@ -48,19 +60,18 @@ pub(super) fn plan(dirs: &[Dir], drained: Option<usize>) -> Vec<PlannedMove> {
     }
     replicas.retain(|(.., from)| drained.map_or(!dirs[*from].is_cordoned, |dir| dir == *from));
     replicas.order();
-    let fill = |dir: usize, load: u128| (load << 40) / u128::from(dirs[dir].total_bytes.max(1));
+    let fill = |dir: usize, load: u128| (load << 40) / capacities[dir];
     let is_open = |dir: &usize| !dirs[*dir].is_cordoned && drained != Some(*dir);
-    let total_bytes: u128 =
-        (0..dirs.len()).filter(is_open).map(|dir| u128::from(dirs[dir].total_bytes.max(1))).sum();
-    let mean =
-        ((0..dirs.len()).filter(is_open).map(|dir| loads[dir]).sum::<u128>() << 40) / total_bytes.max(1);
+    let capacity: u128 = (0..dirs.len()).filter(is_open).map(|dir| capacities[dir]).sum();
+    let mean = ((0..dirs.len()).filter(is_open).map(|dir| loads[dir]).sum::<u128>() << 40) / capacity.max(1);
     let mut moves = Vec::new();
     for (Reverse(weight), _, place, bytes, from) in replicas {
-        let targets = (0..dirs.len()).filter(is_open).filter(|to| *to != from && room[*to] >= bytes);
+        let targets = (0..dirs.len()).filter(is_open).filter(|to| *to != from && room[*to] > bytes);
         let Some(to) = targets.min_by_key(|to| fill(*to, loads[*to] + weight)) else { continue };
         let evens_out = fill(from, loads[from] - weight / 2) > mean
             && fill(to, loads[to] + weight + weight / 2) < fill(from, loads[from]);
-        if drained.is_some() || evens_out {
+        if drained.is_some() || lack[from] > 0 || evens_out {
+            lack[from] = lack[from].saturating_sub(bytes);
             (loads[from], loads[to], room[to]) = (loads[from] - weight, loads[to] + weight, room[to] - bytes);
             moves.push(PlannedMove { place: place.clone(), bytes, from, to });
         }
@@ -108,6 +119,23 @@ mod tests {
         assert_eq!(
             plan(&[dir(100, "a", &[5; 4]), Dir { is_cordoned: true, ..dir(100, "b", &[]) }], None),
             []
+        );
+    }
+
+    #[test]
+    fn other_files_count_and_a_full_disk_is_relieved() {
+        let beside_others =
+            |free_gib: u64, sizes: &[u64]| Dir { free_bytes: free_gib * GIB, ..dir(100, "a", sizes) };
+        assert_eq!(
+            counts_after(&[beside_others(0, &[1, 1, 0]), dir(100, "b", &[1, 1, 0, 0, 0])], None),
+            [0, 8]
+        );
+        assert_eq!(counts_after(&[beside_others(0, &[5; 6]), dir(100, "b", &[70])], None), [4, 3]);
+        assert_eq!(counts_after(&[beside_others(25, &[5; 6]), dir(100, "b", &[5; 6])], None), [4, 8]);
+        assert_eq!(
+            plan(&[dir(100, "b", &[0; 4]), beside_others(0, &[])], Some(0)),
+            [],
+            "not even empty replicas fit"
         );
     }
 
