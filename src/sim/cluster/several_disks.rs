@@ -1,18 +1,23 @@
-//! Three brokers with three disks each. One disk at a time fails, hangs, fills or is missing, and takes only its own replicas.
+//! Three brokers with three disks each. One disk at a time fails, hangs, crawls, fills or is missing, and takes only its own replicas.
 
 use super::producer::Producer;
 use super::{Cluster, ClusterLayout, FaultPlan, health, invariants, run_scenario};
 use crate::broker::{ProcessEnd, SimNode};
+use crate::client::PRODUCE;
 use crate::disk::DiskFault;
 use crate::history::PartitionHistory;
 use crate::mounts::{Volume, mount_point};
 use crate::moves::{begin_move, locate, wait_for_moves};
+use crate::producer::request;
 use crate::workload::{SimPartition, topic_name};
-use ringlog_base::{NodeId, SortedSet, TopicPartition};
+use futures_lite::future::zip;
+use ringlog_base::{NodeId, SortedSet, TopicPartition, join_all};
 use ringlog_cluster::{Command, PartitionEntry, Reassignment};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::dirs::DirState;
 use ringlog_seeds::Seeds;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::produce_response::ProduceResponse;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -72,7 +77,7 @@ impl Scene {
     /// Writes to all partitions at once. Returns the longest time that a write has taken.
     async fn write_all(&self) -> Duration {
         let begun = self.cluster.exec.now();
-        ringlog_base::join_all((0..PARTITIONS).map(|index| self.write((0, index)))).await;
+        join_all((0..PARTITIONS).map(|index| self.write((0, index)))).await;
         self.cluster.exec.now() - begun
     }
 
@@ -164,6 +169,60 @@ fn a_hung_disk_takes_only_its_replicas_until_it_works_again() {
         let conditions: Vec<_> = scene.node.shards().iter().flat_map(|it| it.conditions()).collect();
         assert!(!conditions.iter().any(|it| matches!(it, Condition::ReplicasOffline(_))), "{conditions:?}");
         disk.clear_fault();
+    });
+}
+
+#[test]
+fn a_disk_that_hangs_or_fails_during_a_start_takes_only_its_replicas() {
+    run(Seeds::new(2, 40), LAYOUT, async |scene| {
+        let (exec, disk) = (&scene.cluster.exec, scene.node.disks().swap_remove(scene.index));
+        let fault = if exec.chance(50) { DiskFault::Stalls } else { DiskFault::Fails };
+        scene.restart_with(scene.any_end(), |_| disk.inject_fault(exec.below(40), fault)).await;
+        scene.write_until_isolated(Duration::from_secs(10)).await;
+        scene.restart_with(ProcessEnd::Kill, |_| {}).await;
+    });
+}
+
+/// The broker leads the busy partition in some runs, and follows it in the others.
+#[test]
+fn a_busy_disk_holds_up_only_its_own_partitions() {
+    const FLUSH_TIME: Duration = Duration::from_millis(300);
+    run(Seeds::new(1, 6), LAYOUT, async |scene| {
+        let (cluster, disk) = (&scene.cluster, scene.node.disks().swap_remove(scene.index));
+        begin_move(&cluster.exec, &scene.node, &(topic_name(1), 0), &mount_point(scene.index)).await;
+        cluster.create_topic_with(1, 1, 1 << 30).await;
+        health::wait_until_healthy(cluster).await;
+        disk.slow_down_flushes(FLUSH_TIME);
+        let (value, is_over) = (vec![0; 100_000], Cell::new(false));
+        let bulk = request(
+            (1, 0),
+            &BatchBuilder::new(Codec::None, 1_767_225_600_000)
+                .record(1_767_225_600_000, None, Some(&value))
+                .build(),
+            1,
+        );
+        let flood = async |_| {
+            let client =
+                super::router::Router::new(cluster.clone()).leader((1, 0)).await.expect("it has one");
+            for _ in (0..30).take_while(|_| !is_over.get()) {
+                client.call::<ProduceResponse>(PRODUCE, &bulk).await;
+            }
+        };
+        let time_others = async {
+            cluster.exec.sleep(2 * FLUSH_TIME).await;
+            let (mut others, mut waits) = (Vec::from_iter(0..PARTITIONS), Vec::new());
+            others.retain(|index| scene.on_disk.iter().all(|key| key.partition.0 != *index));
+            for _ in 0..9 {
+                let begun = cluster.exec.now();
+                join_all(others.iter().map(|index| scene.write((0, *index)))).await;
+                waits.push(cluster.exec.now() - begun);
+            }
+            is_over.set(true);
+            waits
+        };
+        let (waits, _) = zip(time_others, join_all((0..8).map(flood))).await;
+        assert!(waits.iter().filter(|wait| **wait > FLUSH_TIME / 2).count() <= 2, "{waits:?}");
+        disk.slow_down_flushes(Duration::ZERO);
     });
 }
 
