@@ -2,6 +2,7 @@
 
 use crate::broker::{Launch, TestDir, binary};
 use crate::commands::Cluster;
+use ringlog_base::TopicPartition;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -42,6 +43,28 @@ fn a_disk_is_added_filled_and_then_replaces_the_first() {
     cluster.expect(&format!("disk uncordon 1 {new}"), "");
     assert_eq!(cluster.json(&format!("disk balance 1 --drain {old}"))["moved"], PARTITIONS / 2);
     assert_complete(&start(cluster.stop(), &["new"]));
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test takes a folder from a stopped broker")]
+fn a_drain_fails_and_names_the_replica_that_it_leaves_behind() {
+    let cluster = start(TestDir::new("disks-left-behind"), &["a", "b"]);
+    fill(&cluster);
+    let scratch = cluster.stop();
+    let drained = scratch.0.join("b");
+    let mut entries =
+        fs::read_dir(drained.join("log")).expect("it was used").map(|it| it.expect("it is readable").path());
+    let key_of = |path: &Path| path.file_name()?.to_str()?.parse::<TopicPartition>().ok();
+    let (key, folder) = entries.find_map(|path| Some((key_of(&path)?, path))).expect("the disk has a log");
+    fs::rename(folder, scratch.0.join("away")).expect("the folder exists");
+    let output =
+        start(scratch, &["a", "b"]).run(&format!("disk balance 1 --drain {}", drained.display()), "");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success()
+            && said.contains(&format!("1 replica (t-{}) can't be opened", key.partition.0)),
+        "{output:?}"
+    );
 }
 
 #[test]
