@@ -1,20 +1,17 @@
-"""Gives each node's data a small file system of its own, which can fill up, hang, fail, vanish and be replaced."""
+"""Gives each node's data a small file system of its own, which can fill up, hang, crawl, fail, vanish and be replaced."""
 
-import fcntl
 import os
-import struct
 import subprocess
 
 from cluster import wait_for
-
-# From linux/loop.h: the requests, the size of `struct loop_info64`, and the place of `lo_sizelimit` in it.
-LOOP_SET_STATUS64, LOOP_GET_STATUS64, LOOP_INFO_BYTES, SIZE_LIMIT_AT = 0x4C04, 0x4C05, 232, 32
+from device import Behavior, Device
 
 
 class Disks:
     """A disk image for each node, mounted at the node's data directory. A node's several disks have names such as "1a"."""
 
-    def __init__(self, folder, numbers, megabytes=1024):
+    def __init__(self, folder, numbers, megabytes=1024, file_system="ext4"):
+        self.devices, self.file_system = {}, file_system
         self.folders = {number: folder / f"node-{number}" for number in numbers}
         self.images, self.megabytes = {number: folder / f"disk-{number}" for number in numbers}, megabytes
         for number, place in self.folders.items():
@@ -27,10 +24,11 @@ class Disks:
         self.images[number].unlink(missing_ok=True)
         with open(self.images[number], "wb") as file:
             file.truncate(self.megabytes << 20)
-        subprocess.run(["mkfs.ext4", "-q", "-m", "0", str(self.images[number])], check=True)
+        subprocess.run([f"mkfs.{self.file_system}", "-q", *["-m", "0"] * (self.file_system == "ext4"), self.images[number]], check=True)
 
     def mount(self, number):
-        subprocess.run(["mount", "-o", "loop", str(self.images[number]), str(self.folders[number])], check=True)
+        self.devices[number] = Device(self.images[number], self.images[number].with_suffix(".device"))
+        subprocess.run(["mount", "-o", "loop", str(self.devices[number].path), str(self.folders[number])], check=True)
 
     def vanish(self, number):
         """Leaves an empty mount point. Files that are open stay usable."""
@@ -41,6 +39,7 @@ class Disks:
         if os.path.ismount(self.folders[number]):
             self.vanish(number)
         wait_for(f"nothing uses disk {number}", lambda: not self._device(number))
+        self.devices.pop(number).close()
 
     def swap(self, one, other):
         """Mounts each of two disks at the place of the other."""
@@ -51,15 +50,11 @@ class Disks:
             self.mount(number)
 
     def _device(self, number):
-        return subprocess.check_output(["losetup", "-n", "-O", "NAME", "-j", str(self.images[number])], text=True).strip()
+        return subprocess.check_output(["losetup", "-n", "-O", "NAME", "-j", str(self.devices[number].path)], text=True).strip()
 
     def fail(self, number):
-        """Lets every read and write fail with an I/O error. The device shrinks to one sector, and the image keeps its data."""
-        with open(self._device(number), "rb") as device:
-            status = bytearray(LOOP_INFO_BYTES)
-            fcntl.ioctl(device, LOOP_GET_STATUS64, status)
-            struct.pack_into("Q", status, SIZE_LIMIT_AT, 512)
-            fcntl.ioctl(device, LOOP_SET_STATUS64, status)
+        """Lets every read and write fail with an I/O error. The image keeps its data."""
+        self.devices[number].behave(Behavior(fails=True))
 
     def _filling(self, number):
         return self.folders[number] / "filling"
@@ -79,17 +74,21 @@ class Disks:
         self._filling(number).unlink(missing_ok=True)
 
     def hang(self, number):
-        """Blocks writes and flushes until go_on() is called."""
-        subprocess.run(["fsfreeze", "--freeze", str(self.folders[number])], check=True)
+        """Lets the device end no read, write or flush until go_on() is called."""
+        self.devices[number].behave(Behavior(hangs=True))
+
+    def slow(self, number, **limits):
+        """Gives the device the limits of `Behavior` until go_on() is called."""
+        self.devices[number].behave(Behavior(**limits))
 
     def go_on(self, number):
-        """Ends hang(). Does nothing if the disk doesn't hang."""
-        # An empty mount point belongs to the machine's own file system.
-        if os.path.ismount(self.folders[number]):
-            subprocess.run(["fsfreeze", "--unfreeze", str(self.folders[number])], check=False, stderr=subprocess.DEVNULL)
+        """Makes the device healthy, if it is there."""
+        if number in self.devices:
+            self.devices[number].behave(Behavior())
 
     def take_down(self):
-        for number, place in self.folders.items():
+        for number in list(self.devices):
             self.go_on(number)
             # The kernel closes the files of an io_uring only some time after its process has ended.
-            subprocess.run(["umount", "--lazy", "--quiet", str(place)], check=False)
+            subprocess.run(["umount", "--lazy", "--quiet", str(self.folders[number])], check=False)
+            self.devices.pop(number).close()
