@@ -70,6 +70,9 @@ impl Shard {
             for (id, _) in view.brokers().filter(|(id, broker)| *id != node.id() && broker.is_active()) {
                 found.extend(view.demotion(id).map(|reason| Condition::Demoted { broker: id.0, reason }));
             }
+            let voters: Vec<_> =
+                node.conf().cluster.voters.iter().map(|voter| voter.id.to_string()).collect();
+            found.push(Condition::Setting { name: "coordinator.voters".into(), value: voters.join(",") });
             found.extend(dir_conditions(&node.info().log_dirs, &|dir| view.is_cordoned(node.id(), dir)));
         }
         if parts.partitions.storage().lacks_room() {

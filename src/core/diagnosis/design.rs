@@ -32,6 +32,30 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     found.extend(no_spare_replica(facts));
     found.extend(COMPARED_SETTINGS.iter().filter_map(|name| different_setting(facts, name)));
     found.extend(single_rack(facts));
+    found.extend(stale_voters(facts));
+}
+
+/// Finds the nodes whose `coordinator.voters` has other IDs than the quorum. A voter that was added needn't name itself.
+fn stale_voters(facts: &Facts) -> Option<Finding> {
+    let voters = &facts.layout.voters;
+    let is_stale = |(id, list): &(i32, &str)| {
+        let named: Vec<i32> = list.split(',').filter_map(|id| id.parse().ok()).collect();
+        named.iter().any(|it| !voters.contains(it)) || voters.iter().any(|it| it != id && !named.contains(it))
+    };
+    let stale: Vec<i32> =
+        facts.setting("coordinator.voters").into_iter().filter(is_stale).map(|it| it.0).collect();
+    stale.first()?;
+    let finding = Kind::Settings.warning(
+        format!(
+            "The setting coordinator.voters is outdated on {}: the voters are {}.",
+            numbered("node", &stale),
+            numbered("node", voters)
+        ),
+        "A node that starts without metadata looks for the cluster only there. If all the nodes in its list have lost \
+         their disks while the others are down, they begin a new cluster.",
+        "Name the voters that `ringlog cluster voters` lists. This finding ends with each node's next start.",
+    );
+    Some(Finding { brokers: stale, ..finding })
 }
 
 fn different_setting(facts: &Facts, name: &str) -> Option<Finding> {

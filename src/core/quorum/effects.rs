@@ -9,6 +9,8 @@ use ringlog_wire::Str;
 pub enum QuorumInput {
     /// The node starts. A lone voter elects itself at once.
     Start,
+    /// Whether some node has data of this cluster, or may still turn up with it. Meanwhile no empty log leads.
+    ClusterMayExist(bool),
     /// One tick has passed.
     Tick,
     /// A tick on a node that is short of processor time.

@@ -9,6 +9,7 @@
 //! **Invariant:** a message that promises something to another voter (a vote, "I have these entries") is sent only once
 //! the write that it depends on is durable. The simulated network in `tests` checks this.
 
+mod announce;
 mod change;
 mod copies;
 mod effects;

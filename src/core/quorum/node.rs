@@ -1,5 +1,6 @@
 //! The state machine of one node of the quorum.
 
+use super::announce::{announce_empty_log, announce_members};
 use super::change::{LearnerPromotion, apply_members, begin_change, propose_members};
 use super::effects::{
     LogEntry, MembershipChangeError, MembershipChangeResult, ProposalResult, QuorumEffects, QuorumInput,
@@ -75,6 +76,7 @@ pub struct QuorumNode {
     election_timeout_ticks: usize,
     timeout_drawn_for: Option<(u64, StateRole)>,
     extension: TimeoutExtension,
+    ticks: usize,
 }
 
 impl QuorumNode {
@@ -115,12 +117,16 @@ impl QuorumNode {
             election_timeout_ticks: 0,
             timeout_drawn_for: None,
             extension: TimeoutExtension::default(),
+            ticks: 0,
         }
     }
 
     /// Processes one input.
     pub fn step(&mut self, input: QuorumInput, out: &mut QuorumEffects) {
-        let is_start = matches!(input, QuorumInput::Start);
+        let may_lead_now = match input {
+            QuorumInput::ClusterMayExist(may_exist) => self.campaigns.set_cluster_may_exist(may_exist),
+            _ => matches!(input, QuorumInput::Start),
+        };
         if let QuorumInput::Persisted { number, rewritten } = input {
             self.writes.finish(number, rewritten);
             self.finish_recovery(out);
@@ -131,7 +137,7 @@ impl QuorumNode {
             Mode::Stopped => {}
         }
         self.process_ready(out);
-        if is_start {
+        if may_lead_now {
             self.campaign_if_alone(out);
         }
     }
@@ -139,7 +145,8 @@ impl QuorumNode {
     /// If this node turns out to be the only voter once its log is applied, it campaigns at once.
     fn campaign_if_alone(&mut self, out: &mut QuorumEffects) {
         let Mode::Running(node) = &mut self.mode else { return };
-        if node.store().members().is_only_voter(self.conf.id) {
+        let is_alone = node.store().members().is_only_voter(self.conf.id);
+        if is_alone && !must_not_lead(node, &self.campaigns) {
             let _ = node.campaign();
             self.process_ready(out);
         }
@@ -230,11 +237,11 @@ impl QuorumNode {
         let Mode::Running(node) = &mut self.mode else { return };
         match input {
             QuorumInput::Start => out.installed = self.initial_snapshot.take(),
-            QuorumInput::Tick => self.tick(1, 0),
-            QuorumInput::SlowTick { passed_ticks, slack_ticks } => self.tick(passed_ticks, slack_ticks),
+            QuorumInput::Tick => self.tick(1, 0, out),
+            QuorumInput::SlowTick { passed_ticks, slack_ticks } => self.tick(passed_ticks, slack_ticks, out),
             QuorumInput::Message { from, bytes } => self.receive(from, &bytes, out),
             QuorumInput::Propose(data) => out.proposed = Some(propose(node, self.role.acting, &data)),
-            QuorumInput::Persisted { .. } => {}
+            QuorumInput::Persisted { .. } | QuorumInput::ClusterMayExist(_) => {}
             QuorumInput::Compact { upto, data } => {
                 node.mut_store().compact(upto, data);
                 self.writes.request_rewrite();
@@ -247,9 +254,16 @@ impl QuorumNode {
         }
     }
 
-    fn tick(&mut self, passed_ticks: usize, slack_ticks: usize) {
+    fn tick(&mut self, passed_ticks: usize, slack_ticks: usize, out: &mut QuorumEffects) {
         let Mode::Running(node) = &mut self.mode else { return };
-        if !would_win_before_durable(node, self.conf.id) && self.installing.is_empty() {
+        self.ticks = self.ticks.wrapping_add(1);
+        announce_empty_log(node, self.conf.id, out);
+        if self.ticks.is_multiple_of(self.conf.election_ticks) {
+            announce_members(node, self.conf.id, out);
+        }
+        let would_found =
+            node.store().members().is_only_voter(self.conf.id) && must_not_lead(node, &self.campaigns);
+        if !would_found && !would_win_before_durable(node, self.conf.id) && self.installing.is_empty() {
             self.extension.before_tick(&mut node.raft, passed_ticks, slack_ticks, &mut self.random);
             node.tick();
         }
@@ -331,14 +345,15 @@ impl QuorumNode {
     }
 
     /// Handles a member list from another node. If the list is newer and omits this node, this node stops being a
-    /// voter.
+    /// voter. A voter with an empty log takes any newer list, because its configuration may be outdated.
     fn receive_members(&mut self, members: QuorumMembers) {
         let Mode::Running(node) = &mut self.mode else { return };
-        self.campaigns.note_members(&members);
         let (now, this) = (node.store().members(), self.conf.id);
-        let newer = members.index > now.index || node.raft.raft_log.last_index() == 0;
+        let is_empty = node.raft.raft_log.last_index() == 0;
+        let newer = members.index > now.index || is_empty && now.index == 0;
+        let corrects = is_empty && members.index > 0 && members.is_voter(this);
         let out = now.is_voter(this) && members.get(this).is_none() && !members.all.is_empty();
-        if newer && out && node.raft.state != StateRole::Leader {
+        if newer && (out || corrects) && node.raft.state != StateRole::Leader {
             apply_members(node, members, this);
         }
     }
@@ -517,13 +532,18 @@ fn admit_with_empty_log(
 ) -> bool {
     let (Some(from), Some(this)) = (node_id(message.from), node_id(message.to)) else { return false };
     if !is_campaign(message) {
-        return !(may_trigger_election(message) && campaigns.knows_entries());
+        return !(may_trigger_election(message) && must_not_lead(node, campaigns));
     }
     campaigns.note(from, (message.log_term, message.index));
     let members = node.store().members();
     // The first leader of a new cluster may have crashed before it sent its first entry.
     let has_voted_for_it = node.raft.vote == message.from;
     members.is_voter(this) && (has_voted_for_it || campaigns.allows(from, this, members))
+}
+
+/// Whether this node's log is empty, and the cluster may have metadata elsewhere.
+fn must_not_lead(node: &RawNode<MemLog>, campaigns: &Campaigns) -> bool {
+    node.raft.raft_log.last_index() == 0 && campaigns.forbid_founding(node.store().members())
 }
 
 /// Whether this node is a lone voter that could win an election before its log is durable. The `raft` crate assumes

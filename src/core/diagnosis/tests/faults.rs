@@ -115,3 +115,18 @@ fn a_new_broker_without_replicas_is_found() {
     }
     only(&facts, Kind::Uneven, Level::Warning, &["broker 3 only 0", "cluster balance"]);
 }
+
+#[test]
+fn an_outdated_list_of_voters_is_reported() {
+    let findings = |list: &str| {
+        judge(&with(
+            healthy(),
+            3,
+            Condition::Setting { name: "coordinator.voters".into(), value: list.into() },
+        ))
+    };
+    assert!(findings("1,2,3").is_empty() && findings("1,2").is_empty());
+    for list in ["3", "1,2,3,4"] {
+        assert!(findings(list)[0].problem.contains("coordinator.voters is outdated on node 3"), "{list}");
+    }
+}

@@ -165,3 +165,40 @@ fn invalid_membership_changes_are_rejected() {
         "the previous change isn't committed"
     );
 }
+
+/// Erases the disks of some nodes, and starts them with the first voters as their configuration.
+fn replace_disks(net: &mut Net, ids: &[i32]) {
+    ids.iter().for_each(|id| net.kill(NodeId(*id)));
+    net.quiet(5);
+    for id in ids.iter().copied().map(NodeId) {
+        net.wipe(id);
+        net.start(id).unwrap();
+    }
+}
+
+#[test]
+fn voters_with_empty_disks_and_outdated_settings_join_the_survivor() {
+    for (seed, lost) in (0..12).zip([[1, 2], [1, 3], [2, 3]].iter().cycle()) {
+        let mut net = Net::with_spares(seed, 3, 1);
+        for change in [add(NodeId(3)), remove(NodeId(0))] {
+            net.quiet(100);
+            net.change(net.acting().expect("there is a leader"), change);
+        }
+        net.quiet(100);
+        net.kill(NodeId(0));
+        replace_disks(&mut net, lost);
+        net.quiet(200);
+        assert_eq!(voters(&net, net.acting().expect("the survivor is elected")), [1, 2, 3], "seed {seed}");
+        net.heal().unwrap();
+    }
+}
+
+#[test]
+fn a_majority_of_empty_disks_founds_no_second_cluster() {
+    let (mut net, _) = settled(3, 0);
+    net.kill(NodeId(0));
+    replace_disks(&mut net, &[1, 2]);
+    net.quiet(300);
+    assert_eq!(net.acting(), None);
+    net.heal().unwrap();
+}

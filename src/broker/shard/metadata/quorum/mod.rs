@@ -194,13 +194,14 @@ impl MetadataQuorum {
     }
 
     /// Waits until startup can no longer fail. If this node is the only voter, that is when it has become the active
-    /// controller.
+    /// controller, unless its log is empty and it listens for other nodes first.
     pub(super) async fn settled(&self) -> Result<(), String> {
         let this = self.node.id();
+        let may_join = self.node.conf().cluster.has_peers() && self.is_log_empty();
         let settled = || {
             let state = self.state.borrow();
             let has_failed = state.failure.is_some() || state.final_problem.is_some();
-            !state.is_only_voter(this) || state.role.acting || has_failed
+            may_join || !state.is_only_voter(this) || state.role.acting || has_failed
         };
         self.signals.role.until(settled).await;
         let state = self.state.borrow();

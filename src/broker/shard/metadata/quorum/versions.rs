@@ -27,6 +27,11 @@ impl NodeProfiles {
         self.0.get(&node).map(|profile| profile.versions)
     }
 
+    /// Whether any node has reported a history ID.
+    pub(super) fn know_history(&self) -> bool {
+        self.0.values().any(|profile| profile.history.is_some())
+    }
+
     /// Whether a node has reported a history ID that differs from `own`, this node's ID.
     pub(super) fn is_foreign(&self, node: NodeId, own: Option<HistoryId>) -> bool {
         self.0.get(&node).is_some_and(|profile| profile.is_foreign(own))

@@ -28,6 +28,9 @@ const OUTGOING_NODES_MAX: usize = 64;
 /// A call of at most so many bytes doesn't hold up the next call for longer than a tick, up to the number of calls below.
 const SMALL_CALL_BYTES: usize = 1000;
 const CALLS_MAX: usize = 8;
+/// An only voter with an empty log waits this long for the nodes that may have the cluster's data. They try to connect at least
+/// twice in this time.
+const INTRODUCTION_TIME: Duration = Duration::from_millis(1200);
 /// Pause after a message couldn't be delivered.
 const REACH_PAUSE: Duration = Duration::from_millis(20);
 
@@ -124,11 +127,36 @@ impl MetadataQuorum {
         let world = self.node.world();
         world.spawn(self.clone().write_task(log.clone()));
         world.spawn(self.clone().check_log_task(log));
+        if self.node.conf().cluster.has_peers() {
+            self.step_in_task(QuorumInput::ClusterMayExist(true));
+            world.spawn(self.clone().founding_task());
+        }
         self.step_in_task(QuorumInput::Start);
         // A node that always stays the only voter has no elections, so it needs no ticks.
         let is_only_voter = self.state.borrow().is_only_voter(self.node.id());
         if self.node.conf().cluster.has_peers() || !is_only_voter {
             world.spawn(self.clone().tick_task());
+        }
+    }
+
+    /// Keeps an empty log from beginning a second cluster while this node or another one has data of the first.
+    async fn founding_task(self: Rc<Self>) {
+        let (world, cluster) = (self.node.world(), &self.node.conf().cluster);
+        let is_alone = || self.state.borrow().is_only_voter(self.node.id());
+        if is_alone() {
+            world.sleep(INTRODUCTION_TIME).await;
+        }
+        while self.is_log_empty() {
+            let is_known = self.profile.history().is_some() || self.state.borrow().profiles.know_history();
+            if is_known
+                && is_alone()
+                && let Some(suppressed) = self.node.may_log("empty voter")
+            {
+                let what = "the only voter has no metadata, but other nodes have data of the cluster: it waits for its disk";
+                tracing::error!(suppressed, "{what}");
+            }
+            self.step_in_task(QuorumInput::ClusterMayExist(is_known));
+            world.sleep(cluster.quorum_heartbeat_interval).await;
         }
     }
 
@@ -207,6 +235,11 @@ impl MetadataQuorum {
                 self.signals.role.notify();
             }
         }
+    }
+
+    pub(super) fn is_log_empty(&self) -> bool {
+        let status = self.state.borrow().voter.as_ref().map(|voter| voter.machine.status());
+        status.is_some_and(|it| it.last == 0 && !it.is_recovering)
     }
 
     /// Whether this node takes part in the quorum, as a voter or as a learner.
