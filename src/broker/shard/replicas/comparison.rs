@@ -25,13 +25,14 @@ pub(crate) fn name_successors(node: &Rc<NodeContext>, successors: Vec<(TopicPart
 pub(crate) fn report_finding(node: &NodeContext, key: TopicPartition, finding: Finding) {
     // With `durability = replicated`, any crash may cost a replica records that the others have. The disk is sound.
     let is_expected = node.conf().durability == DurabilityLevel::Replicated;
-    let (kind, is_certain) = match finding {
+    // The count makes `doctor` suspect this broker's disk, so the loss of a follower stays out of it.
+    let (kind, is_own_loss) = match finding {
         Finding::LongerLog { lacks_committed: true, .. } => ("incomplete leader", true),
         Finding::LongerLog { .. } => ("shorter leader", false),
-        Finding::FollowerLostRecords { .. } => ("incomplete follower", true),
+        Finding::FollowerLostRecords { .. } => ("incomplete follower", false),
         Finding::Unconfirmed { .. } => ("unconfirmed leader", false),
     };
-    node.metrics().incomplete_logs_total.add(u64::from(is_certain && !is_expected));
+    node.metrics().incomplete_logs_total.add(u64::from(is_own_loss && !is_expected));
     let Some(suppressed) = node.may_log(kind) else { return };
     let partition = node.name_of(key);
     match finding {
