@@ -42,6 +42,8 @@ struct PendingEntry {
 
 #[derive(Default)]
 pub(super) struct Controller {
+    /// The last term in which this node has skipped producer IDs.
+    skipped_in_term: Option<u64>,
     /// Commands that aren't executed yet.
     proposals: VecDeque<Proposal>,
     /// The commands of the proposals that wait for a handover.
@@ -139,12 +141,30 @@ impl Proposal {
 
 impl MetadataQuorum {
     pub(super) fn queue_proposal(&self, from: Proposer, commands: Vec<Command>) {
+        if commands.iter().any(|it| matches!(it, Command::AllocateProducerIds { .. })) {
+            self.skip_producer_ids();
+        }
         self.state.borrow_mut().controller.proposals.push_back(Proposal {
             from,
             commands,
             handover: Handover::default(),
         });
         self.signals.proposals.notify();
+    }
+
+    /// Skips a random number of producer IDs once in each term. The metadata may be an older copy, whose next IDs were given
+    /// out before. A partition that took two producers for one would drop records as duplicates.
+    fn skip_producer_ids(&self) {
+        let (role, controller) = (self.role(), &mut self.state.borrow_mut().controller);
+        if role.acting && controller.skipped_in_term.replace(role.term) != Some(role.term) {
+            let count = (self.node.world().random() >> 32).cast_signed();
+            let commands = vec![Command::AllocateProducerIds { count }];
+            controller.proposals.push_back(Proposal {
+                from: Proposer::Controller,
+                commands,
+                handover: Handover::default(),
+            });
+        }
     }
 
     /// Executes queued commands, or rejects them if this node isn't the active controller.
