@@ -63,7 +63,7 @@ pub(super) fn derive_entry(
 
 impl Draft<'_> {
     /// Removes a broker that may have lost records from the ISR and the ELR. If it has the partition's only replica it
-    /// stays: no other replica has the lost records, and waiting would not bring them back.
+    /// stays: no other replica has the lost records. The broker reports the replica as offline if it lacks the log.
     fn remove_lossy_replica(&mut self) {
         let Some(lossy) = self.context.lossy else { return };
         if self.was.replicas.len() > 1 {

@@ -83,6 +83,7 @@ enums! {
         51 PartitionChange { topic, partition, entry: Unclean } if entry.offline.is_empty(),
         52 Partition { topic, entry: WithOffline },
         53 PartitionChange { topic, partition, entry: WithOffline },
+        58 DirStamps { id, stamps },
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -129,6 +130,7 @@ enums! {
         70 LeaveIsr { broker, broker_epoch, partitions },
         71 CreateToken { token, users },
         72 ReportReplicas { broker, broker_epoch, replicas },
+        77 StampDirs { broker, broker_epoch, stamps },
         80 Mirror(command),
         81 Tier(command),
     }

@@ -203,6 +203,12 @@ pub enum Command {
         broker_epoch: BrokerEpoch,
         replicas: Vec<(TopicPartition, ReplicaHealth)>,
     },
+    /// Note the stamps that a broker has written to its directories: the ID of each, and its number.
+    StampDirs {
+        broker: NodeId,
+        broker_epoch: BrokerEpoch,
+        stamps: Vec<(u64, u64)>,
+    },
     /// Transfer partitions from `leader` to followers that have longer logs.
     YieldLeadership {
         leader: NodeId,

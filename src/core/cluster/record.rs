@@ -28,6 +28,8 @@ pub enum MetadataRecord {
     },
     /// A broker's registration was removed.
     RemoveBroker { id: NodeId },
+    /// Replaces `ClusterState::dir_stamps` of a broker.
+    DirStamps { id: NodeId, stamps: Vec<(u64, u64)> },
     /// A topic was created. The records of its partitions follow.
     Topic { id: TopicId, name: Str, configs: SortedMap<String, String> },
     /// Adds the next partition to a topic.
@@ -110,6 +112,7 @@ impl MetadataRecord {
             | MetadataRecord::Broker { .. }
             | MetadataRecord::BrokerState { .. }
             | MetadataRecord::RemoveBroker { .. }
+            | MetadataRecord::DirStamps { .. }
             | MetadataRecord::BrokerConfigs { .. }
             | MetadataRecord::NodeConfigs { .. }
             | MetadataRecord::GroupConfigs { .. }

@@ -29,6 +29,7 @@ pub struct ClusterState {
     version: MetadataVersion,
     history: HistoryId,
     pub(super) brokers: SortedMap<NodeId, BrokerEntry>,
+    pub(super) dir_stamps: SortedMap<NodeId, Vec<(u64, u64)>>,
     pub(super) topics: Topics,
     naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
@@ -309,7 +310,9 @@ impl ClusterState {
             }
             MetadataRecord::RemoveBroker { id } => {
                 self.brokers.remove(id).expect("a record names a registered broker");
+                self.dir_stamps.remove(id);
             }
+            MetadataRecord::DirStamps { id, stamps } => drop(self.dir_stamps.insert(*id, stamps.clone())),
             MetadataRecord::Topic { id, name, configs } => {
                 let topic =
                     Topic { name: name.clone(), id: *id, configs: configs.clone(), partitions: Vec::new() };
@@ -431,6 +434,9 @@ impl ClusterState {
         }
         for (id, entry) in &self.brokers {
             records.push(MetadataRecord::Broker { id: *id, entry: entry.clone() });
+        }
+        for (id, stamps) in &self.dir_stamps {
+            records.push(MetadataRecord::DirStamps { id: *id, stamps: stamps.clone() });
         }
         for topic in self.topics() {
             let Topic { name, id, configs, partitions } = topic.clone();

@@ -110,10 +110,11 @@ fn log_dirs(id: i32, conditions: &[Condition]) -> Vec<Finding> {
     }
     if found.is_empty() && offline.count > 0 {
         found.push(Kind::DiskFailed.error(
-            format!("Broker {id} no longer has the disk with its replicas of {offline}."),
-            "No other replica leads these partitions, and an empty log must not, because the disk may have the only copy \
-             of their records.",
-            "Start the brokers with their other replicas, or put the disk back into log.dirs. To give up the records, run \
+            format!("Broker {id} no longer has the disk with its replicas of {offline}, or has an older copy of it."),
+            "No other replica leads these partitions, and an empty or older log must not, because the disk may have the \
+             only copy of their records.",
+            "Start the brokers with their other replicas, or mount the disk and restart the broker. If its log names \
+             several folders of one replica, move all but one away and restart it. To give up the records, run \
              `ringlog cluster elect --unclean`.",
         ));
     }

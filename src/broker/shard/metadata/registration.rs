@@ -91,11 +91,7 @@ impl BrokerLifecycle {
         self.install_now();
         self.node.world().spawn(self.clone().share_min_insync());
         self.quorum.wait_until_applied(self.quorum.index()).await;
-        if (dirs.are_several() || dirs.may_lack_logs())
-            && self.quorum.metadata_version() >= MetadataVersion::V0_4
-        {
-            self.report_dirs().await;
-        }
+        self.report_dirs().await;
         if has_crashed {
             broker_epoch::report_crash(&self.node);
         }
@@ -115,7 +111,8 @@ impl BrokerLifecycle {
             let () = self.node.ask(shard, |from| ToPartitions::AwaitOfflineReport { from }).await;
         }
         let (id, list) = (self.node.id(), self.node.conf().log_dirs.join(","));
-        while self.node.view().read().node_configs(id).get(LOG_DIRS_KEY) != Some(&list) {
+        let is_needed = self.node.info().log_dirs.are_several() || self.node.info().log_dirs.may_lack_logs();
+        while is_needed && self.node.view().read().node_configs(id).get(LOG_DIRS_KEY) != Some(&list) {
             let edits = vec![(LOG_DIRS_KEY.to_owned(), ConfigEdit::Set(list.clone()))];
             if self.node.command(vec![Command::EditConfigs { target: ConfigTarget::Broker(id), edits }]).await
                 != [CommandOutcome::Done]

@@ -9,9 +9,11 @@ use super::incomplete::report_missing_logs;
 use super::offline::OfflineReplicas;
 use super::set_aside::{is_replica, set_damaged_aside, set_diverged_aside, set_strays_aside};
 use super::shortage::Shortage;
+use super::stamps::Stamps;
+use super::twins;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all};
-use ringlog_cluster::{ClusterState, MetadataVersion, Topic, owner_shard};
+use ringlog_cluster::{ClusterState, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
 use ringlog_io::{LocalBoxFuture, TimeSlice};
 use ringlog_log::compact::CompactionPolicy;
@@ -41,6 +43,7 @@ pub(super) struct MetadataApplier {
     shortage: Rc<Shortage>,
     producers: Rc<CopiedProducers>,
     created: CreatedLogs,
+    stamps: Rc<Stamps>,
     work: Rc<DiskWork>,
     offline: Rc<OfflineReplicas>,
 }
@@ -56,7 +59,18 @@ impl MetadataApplier {
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
         let (created, work) = (CreatedLogs::new(&node, dirs), DiskWork::new(node.clone()));
         let offline = OfflineReplicas::new(&replicas, work.clone());
-        Rc::new(MetadataApplier { created, node, replicas, damage, shortage, producers, work, offline })
+        let stamps = Stamps::new(&node, dirs);
+        Rc::new(MetadataApplier {
+            created,
+            stamps,
+            node,
+            replicas,
+            damage,
+            shortage,
+            producers,
+            work,
+            offline,
+        })
     }
 
     pub(super) fn offline(&self) -> &Rc<OfflineReplicas> {
@@ -76,6 +90,8 @@ impl MetadataApplier {
                 }
                 if !brokers.is_empty() {
                     partitions.extend(self.replicas_beside(&brokers));
+                    partitions.extend(self.offline.doubted());
+                    self.stamps.renew_soon();
                 }
                 let mut new = Vec::new();
                 for key in partitions {
@@ -112,36 +128,31 @@ impl MetadataApplier {
         };
         let is_here = |key: &TopicPartition| is_replica(&self.node.view().read(), *key, self.node.id());
         let here: Vec<TopicPartition> = owned.iter().copied().filter(is_here).collect();
-        let (storage, dirs) = (self.replicas.storage(), &self.node.info().log_dirs);
-        let found = storage.find_logs().await;
-        let marks = self.created.read().await;
-        let may_be_elsewhere = |key: &TopicPartition| {
-            let view = self.node.view().read();
-            let was_offline =
-                view.partition(*key).is_some_and(|entry| entry.offline.contains(&self.node.id()));
-            // Below this version, a broker has had its logs in one directory.
-            let may_lack_logs = dirs.may_lack_logs() && view.metadata_version() >= MetadataVersion::V0_4;
-            let is_new = !was_offline && !dirs.may_be_outdated() && marks.is_new(*key);
-            may_lack_logs && storage.home(*key).is_none() && !is_new
-        };
-        if dirs.is_any_offline() {
-            self.offline.bar(owned.into_iter().filter(may_be_elsewhere).collect());
+        let (storage, outdated_dirs) = (self.replicas.storage(), self.stamps.read().await);
+        let found = storage.find_logs(outdated_dirs.clone()).await;
+        for (&key, others) in found.iter().flat_map(|found| &found.twins) {
+            let conf = self.settings_of(key).filter(|_| is_here(&key)).map(|(_, conf, _)| conf);
+            twins::settle(&self.replicas, key, conf, others, &outdated_dirs).await;
         }
-        let (mut homeless, mut present): (Vec<_>, Vec<_>) =
-            here.iter().partition(|key| may_be_elsewhere(key));
-        self.offline.add_homeless(&homeless);
-        self.place(&present, &|key| storage.former_home(key));
+        let marks = self.created.read().await;
+        let (mut held, mut present) = self.offline.hold_back(owned, &marks, &outdated_dirs);
+        self.place(&[&present[..], &self.offline.doubted()].concat(), &|key| storage.former_home(key));
         present.retain(|key| !storage.is_offline(*key));
         self.open_all(present.iter().copied().collect(), LogOpening::Recover).await;
         // A log that waits for its directory isn't lost. If nothing can be listed, opening has reported the error.
         let waiting = storage.missing_files();
         present.retain(|key| !waiting.iter().any(|it| it.logs.contains_key(key)));
+        let is_uncreated =
+            |key: &TopicPartition| marks.is_new(*key) && self.replicas.with(*key, |_| ()).is_none();
+        let uncreated: SortedSet<_> = present.iter().copied().filter(is_uncreated).collect();
         // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
         let marks = if self.node.clean_epoch().is_none() { marks } else { Default::default() };
         found.iter().for_each(|found| report_missing_logs(&self.node, &present, &found.logs, &marks));
-        self.created.begin(&here).await;
+        self.created
+            .begin(&here.iter().copied().filter(|key| !uncreated.contains(key)).collect::<Vec<_>>())
+            .await;
         let moves = match found {
-            Ok(FoundLogs { logs, moves }) => {
+            Ok(FoundLogs { logs, moves, .. }) => {
                 set_strays_aside(&self.replicas, logs).await;
                 moves
             }
@@ -154,9 +165,12 @@ impl MetadataApplier {
         for (key, dir) in moves.into_iter().filter(|(key, _)| self.replicas.all().contains_key(key)) {
             _ = storage.move_log(key, dir);
         }
-        homeless.retain(|key| self.offline.admit(*key));
-        self.create_all(homeless).await;
+        held.retain(|key| self.offline.admit(*key));
+        self.create_all(held).await;
         self.offline.review(here);
+        if self.node.is_first() && self.node.conf().cluster.roles.broker {
+            self.node.world().spawn(self.stamps.clone().renew_task());
+        }
     }
 
     /// Chooses the directories of the logs that have none. `wish` may name one.
@@ -244,6 +258,11 @@ impl MetadataApplier {
     /// Creates and opens the logs of new replicas, or opens them again after a failed attempt.
     async fn create_all(self: &Rc<Self>, mut keys: Vec<TopicPartition>) {
         keys.retain(|key| self.offline.admit(*key));
+        let doubted: Vec<_> = keys.extract_if(.., |key| self.offline.end_doubt(*key)).collect();
+        for group in self.by_dir(&doubted).into_values() {
+            let own = group.iter().copied().collect();
+            self.on_disk(&group, async move |it| it.open_all(own, LogOpening::Recover).await).await;
+        }
         for &key in &keys {
             self.replicas.storage().clear_remnants(key).await;
         }
@@ -257,13 +276,18 @@ impl MetadataApplier {
             self.on_disk(&group, create).await.flatten().map(|opening| (group, opening))
         };
         let groups = join_all(self.by_dir(&keys).into_values().map(create_dirs)).await;
-        self.created.mark(&keys).await;
+        // A mark of a log that a full disk has prevented would make the next start wait for that log.
+        let with_dirs = groups.iter().flatten().filter(|(_, opening)| *opening == LogOpening::CreateInDir);
+        self.created.mark(&with_dirs.flat_map(|(group, _)| group).copied().collect::<Vec<_>>()).await;
         let open = async |(group, opening): (Vec<TopicPartition>, LogOpening)| {
             let own = group.iter().copied().collect();
             self.on_disk(&group, async move |it| it.open_all(own, opening).await).await;
         };
         join_all(groups.into_iter().flatten().map(open)).await;
-        self.offline.review(keys);
+        let opened: Vec<_> =
+            keys.iter().copied().filter(|key| self.replicas.all().contains_key(key)).collect();
+        self.created.mark(&opened).await;
+        self.offline.review(keys.into_iter().chain(doubted));
     }
 
     /// Applies a partition's metadata, and removes the replica if this node no longer has it. A replica that has to be opened
@@ -413,6 +437,7 @@ impl MetadataApplier {
         let of_topic = |key: &&TopicPartition| key.topic == id;
         let mut keys: SortedSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
         keys.extend(self.replicas.storage().forget_topic(id));
+        keys.extend(self.offline.doubted().into_iter().filter(|key| key.topic == id));
         keys.retain(|key| !self.work.is_overdue(*key));
         self.drop_replicas(keys.into_iter().collect()).await;
         self.offline.review_offline();

@@ -49,9 +49,11 @@ mod reversal;
 mod set_aside;
 mod share_log;
 mod shortage;
+mod stamps;
 mod storage;
 mod storage_requests;
 mod truncation;
+mod twins;
 
 pub use damage::LogDamage;
 pub use reports::ReplicaFacts;

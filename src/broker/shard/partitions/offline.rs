@@ -1,17 +1,20 @@
-//! Replicas whose log directory has failed or is gone (KIP-858, `docs/adr/0067-log-directories.md`).
+//! Replicas whose log directory has failed, is gone, or is an older copy (KIP-858, `docs/adr/0067-log-directories.md`).
 //!
 //! The active controller takes them out of the ISR, and elects other leaders. A log that may be on a missing disk is never
-//! created anew while the cluster relies on it, whatever `log.dirs` says now.
+//! created anew while the cluster relies on it, whatever `log.dirs` says now. That includes a broker's only disk.
 
+use super::created::FoundMarks;
 use super::disk_work::DiskWork;
+use super::set_aside::is_replica;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Origin, SortedMap, SortedSet, TopicPartition};
-use ringlog_cluster::{Command, PartitionEntry, ReplicaHealth, owner_shard};
+use ringlog_cluster::{Command, MetadataVersion, PartitionEntry, ReplicaHealth, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::roles::{is_only_replica, is_relied_on};
 use ringlog_storage::RETRY_PAUSE;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,6 +25,9 @@ pub(super) struct OfflineReplicas {
     work: Rc<DiskWork>,
     /// The replicas whose logs no directory had at the start, although they may have existed.
     homeless: RefCell<SortedMap<TopicPartition, ReplicaHealth>>,
+    /// The replicas whose logs are known to be older than the cluster believes. Each stays closed until another replica leads,
+    /// all others are there for a comparison, or the operator elects it.
+    doubted: RefCell<SortedSet<TopicPartition>>,
     /// The partitions that may have a log in a directory that was offline at the start. They need not have a replica here now.
     barred: RefCell<SortedSet<TopicPartition>>,
     /// The replicas that were offline when they were last reviewed.
@@ -34,13 +40,14 @@ pub(super) struct OfflineReplicas {
 
 impl OfflineReplicas {
     pub(super) fn new(replicas: &Rc<Replicas>, work: Rc<DiskWork>) -> Rc<Self> {
-        let (homeless, barred, offline, unreported, is_reporting, reported) = Default::default();
+        let (homeless, doubted, barred, offline, unreported, is_reporting, reported) = Default::default();
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
         Rc::new(OfflineReplicas {
             node,
             replicas,
             work,
             homeless,
+            doubted,
             barred,
             offline,
             unreported,
@@ -49,15 +56,88 @@ impl OfflineReplicas {
         })
     }
 
-    /// Forbids new logs of these partitions until the next start. Otherwise the offline directory could return with an older log
-    /// while the new one is missing in turn, and the older log would lead.
-    pub(super) fn bar(&self, keys: SortedSet<TopicPartition>) {
-        *self.barred.borrow_mut() = keys;
+    /// Decides at the start which replicas among the shard's partitions have to wait. Returns these, and the other replicas.
+    pub(super) fn hold_back(
+        &self,
+        owned: Vec<TopicPartition>,
+        marks: &FoundMarks,
+        outdated_dirs: &[usize],
+    ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
+        let (node, storage) = (&self.node, self.replicas.storage());
+        let (mut homeless, mut doubted, mut present) = (Vec::new(), Vec::new(), Vec::new());
+        for key in owned {
+            let is_elsewhere = storage.home(key).is_none() && self.may_be_elsewhere(key, marks);
+            // Otherwise the offline directory could return with an older log while the new one is missing in turn, and the
+            // older log would lead.
+            if is_elsewhere && node.info().log_dirs.is_any_offline() {
+                self.barred.borrow_mut().insert(key);
+            }
+            let is_old = || match storage.home(key) {
+                Some(home) => outdated_dirs.contains(&home) && !storage.is_offline(key),
+                // The storage engine lets an only replica wait for its folder.
+                None => storage.former_home(key).is_some() && !is_only_replica(node, key),
+            };
+            match () {
+                () if !is_replica(&node.view().read(), key, node.id()) => {}
+                () if is_elsewhere => homeless.push(key),
+                () if self.can_report() && is_relied_on(node, key) && is_old() => doubted.push(key),
+                () => present.push(key),
+            }
+        }
+        self.add_homeless(&homeless);
+        self.add_doubted(&doubted, outdated_dirs);
+        ([homeless, doubted].concat(), present)
+    }
+
+    fn can_report(&self) -> bool {
+        self.node.view().read().metadata_version() >= MetadataVersion::V0_4
+    }
+
+    /// Whether a log that no directory has may be on a disk that isn't there.
+    fn may_be_elsewhere(&self, key: TopicPartition, marks: &FoundMarks) -> bool {
+        let (view, me, dirs) = (self.node.view().read(), self.node.id(), &self.node.info().log_dirs);
+        let Some(entry) = view.partition(key).filter(|_| self.can_report()) else { return false };
+        // The marks on a disk that the last process didn't use say nothing of that process's logs.
+        let is_latest = view.broker(me).is_some_and(|it| it.is_standalone() || it.resumed_epoch.is_some());
+        let is_needed = is_relied_on(&self.node, key) || entry.replicas == [me];
+        let is_new = !entry.offline.contains(&me) && !dirs.may_be_outdated() && marks.is_new(key);
+        let has_vanished = is_needed && self.replicas.storage().former_home(key).is_none();
+        dirs.may_lack_logs() && !is_new || has_vanished && !(is_new && is_latest)
+    }
+
+    fn add_doubted(&self, keys: &[TopicPartition], outdated_dirs: &[usize]) {
+        let (node, mut list) = (&self.node, PartitionList::default());
+        for dir in outdated_dirs.iter().filter(|_| node.is_first()) {
+            let dir = node.info().log_dirs.all()[*dir].path();
+            tracing::warn!(dir, "a log directory is an older copy of itself");
+        }
+        for &key in keys {
+            self.doubted.borrow_mut().insert(key);
+            self.homeless.borrow_mut().insert(key, ReplicaHealth::Lost);
+            let view = node.view().read();
+            view.topic_by_id(key.topic).into_iter().for_each(|topic| list.add(&topic.name, key.partition));
+        }
+        node.metrics().incomplete_logs_total.add(keys.len() as u64);
+        if !keys.is_empty() {
+            let what =
+                "the log is missing or outdated, and waits for the other replicas or an unclean election";
+            tracing::error!(partitions = %list, "{what}");
+        }
+    }
+
+    /// The replicas that wait for other brokers, although their directory is there.
+    pub(super) fn doubted(&self) -> Vec<TopicPartition> {
+        self.doubted.borrow().iter().copied().collect()
+    }
+
+    /// Call this for an admitted replica. Returns whether it has been doubted, so that its log has to be recovered.
+    pub(super) fn end_doubt(&self, key: TopicPartition) -> bool {
+        self.doubted.borrow_mut().remove(&key)
     }
 
     /// While a configured directory is offline, the logs wait for it. Otherwise their directory has left the configuration,
     /// or was replaced.
-    pub(super) fn add_homeless(&self, keys: &[TopicPartition]) {
+    fn add_homeless(&self, keys: &[TopicPartition]) {
         let (view, mut list) = (self.node.view().read(), PartitionList::default());
         let health = if self.node.info().log_dirs.is_any_offline() {
             ReplicaHealth::Offline
@@ -73,7 +153,7 @@ impl OfflineReplicas {
                 "replicas are offline until their log directory is back, replaced or removed from log.dirs"
             }
             _ => {
-                "the log directory of these replicas is gone: each is copied again as soon as another replica leads"
+                "the log directory of these replicas is gone: each waits until it returns or another replica leads"
             }
         };
         if !keys.is_empty() {
@@ -91,7 +171,14 @@ impl OfflineReplicas {
             true => entry.unclean_epoch == Some(entry.leader_epoch),
             false => entry.has_leader() && !entry.isr.contains(&me) && !entry.elr.contains(&me),
         };
-        if self.health(key) == ReplicaHealth::Lost && view.partition(key).is_some_and(may_begin_anew) {
+        // The leader that is elected then compares its log with the others, and the longest one leads.
+        let may_compare = |entry: &PartitionEntry| {
+            let others = || entry.replicas.iter().filter(|id| **id != me && !entry.adding.contains(id));
+            let are_there = others().next().is_some() && others().all(|id| view.is_active(*id));
+            self.doubted.borrow().contains(&key) && !entry.has_leader() && are_there
+        };
+        let may_open = |entry| may_begin_anew(entry) || may_compare(entry);
+        if self.health(key) == ReplicaHealth::Lost && view.partition(key).is_some_and(may_open) {
             self.homeless.borrow_mut().remove(&key);
         }
         self.health(key) == ReplicaHealth::Online
@@ -117,6 +204,7 @@ impl OfflineReplicas {
         let (view, me) = (self.node.view().read(), self.node.id());
         let Some(entry) = view.partition(key).filter(|entry| entry.replicas.contains(&me)) else {
             self.homeless.borrow_mut().remove(&key);
+            self.doubted.borrow_mut().remove(&key);
             self.offline.borrow_mut().remove(&key);
             return None;
         };

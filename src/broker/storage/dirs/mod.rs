@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `homes` | which directory has which log |
 //! | `start` | finds the logs at a start, and finishes interrupted moves |
+//! | `twins` | compares several logs of one partition |
 //! | `totals` | the questions and orders that concern all engines |
 //! | `moves`, `mover` | the moves in progress, and the task of one move |
 //! | `every_dir` | the node's own files, which every directory has |
@@ -15,6 +16,7 @@ mod mover;
 mod moves;
 mod start;
 mod totals;
+mod twins;
 
 pub use crate::engine::HANG_TIME;
 pub use every_dir::{DataDir, EveryDir, GRACE};

@@ -4,7 +4,7 @@ use super::ShardStorage;
 use crate::{LogOwner, RepairSource, Replayed, StorageError};
 use futures_lite::future::or;
 use ringlog_base::ids::owner_shard;
-use ringlog_base::{SortedSet, TopicPartition, join_all};
+use ringlog_base::{SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_io::{IoError, LocalBoxFuture};
 use ringlog_log::dirs::{DirListing, Leftover, resolve};
 use std::rc::{Rc, Weak};
@@ -15,6 +15,8 @@ pub struct FoundLogs {
     pub logs: SortedSet<TopicPartition>,
     /// The moves that were interrupted, each with its target.
     pub moves: Vec<(TopicPartition, usize)>,
+    /// See `Resolution::twins`.
+    pub twins: SortedMap<TopicPartition, Vec<usize>>,
 }
 
 impl ShardStorage {
@@ -52,7 +54,7 @@ impl ShardStorage {
     ///
     /// # Errors
     /// The only directory can't be listed.
-    pub fn find_logs(&self) -> LocalBoxFuture<'_, Result<FoundLogs, IoError>> {
+    pub fn find_logs(&self, outdated_dirs: Vec<usize>) -> LocalBoxFuture<'_, Result<FoundLogs, IoError>> {
         Box::pin(async move {
             let (shared, mut listings) = (&self.0, Vec::new());
             let is_own = |key: TopicPartition| owner_shard(key, shared.shards) == shared.shard;
@@ -69,7 +71,7 @@ impl ShardStorage {
                 };
                 listing.logs.retain(|key| is_own(*key));
                 listing.entries.retain(|entry| is_own(entry.key));
-                listings.push(listing);
+                listings.push(DirListing { is_outdated: outdated_dirs.contains(&listings.len()), ..listing });
             }
             let found = resolve(&listings, shared.dirs.may_lack_logs());
             found.homes.iter().for_each(|(key, dir)| shared.homes.set(*key, Some(*dir)));
@@ -81,7 +83,11 @@ impl ShardStorage {
             for (dir, key, leftover) in found.leftovers {
                 self.clean_up(dir, key, leftover).await;
             }
-            Ok(FoundLogs { logs: found.homes.into_keys().collect(), moves: found.resumed })
+            Ok(FoundLogs {
+                logs: found.homes.into_keys().collect(),
+                moves: found.resumed,
+                twins: found.twins,
+            })
         })
     }
 

@@ -71,7 +71,7 @@ impl LogStorage {
     pub(crate) async fn listing(&self) -> Result<DirListing, IoError> {
         let (logs, files, dirs) = (self.list().await?, self.engine.files(), &self.engine.dirs);
         if !dirs.are_several() && !dirs.may_lack_logs() {
-            return Ok(DirListing { logs, entries: Vec::new() });
+            return Ok(DirListing { logs, ..DirListing::default() });
         }
         let names = match files.list(&self.moves_dir()).await {
             // The folder is made now, because a move must be able to leave a full disk.
@@ -86,7 +86,8 @@ impl LogStorage {
             files.sync_dir(&self.moves_dir()).await?;
         }
         files.sync_dir(&self.engine.conf.dir).await?;
-        Ok(DirListing { logs, entries: names.iter().filter_map(|name| MoveEntry::parse(name)).collect() })
+        let entries = names.iter().filter_map(|name| MoveEntry::parse(name)).collect();
+        Ok(DirListing { logs, entries, is_outdated: false })
     }
 
     /// Repeats an operation that must not be given up for a lack of space or file descriptors.

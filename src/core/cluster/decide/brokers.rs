@@ -6,6 +6,7 @@ use crate::command::{CommandError, CommandOutcome, LastRun, Registration};
 use crate::entry::{BrokerEntry, BrokerFlags, PartitionEntry, without};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
+use crate::version::MetadataVersion;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Order, PartitionEpoch, TopicPartition};
 
@@ -27,6 +28,11 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
     let id = registration.id;
     let last_run = registration.last_run.filter(|run| was.is_some_and(|was| is_latest(was, run.epoch())));
     let is_complete = matches!(last_run, Some(LastRun::Complete(_)));
+    let disk = match (last_run, registration.last_run) {
+        (Some(_), _) => Disk::Kept,
+        (None, Some(_)) => Disk::Earlier,
+        (None, None) => Disk::Empty,
+    };
     let lost_nothing = is_complete || standalone || was.is_some_and(BrokerEntry::is_standalone);
     let epoch = BrokerEpoch(i64::try_from(state.applied() + 1).unwrap_or(i64::MAX));
     let entry = BrokerEntry {
@@ -47,7 +53,7 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
         records.extend(raise_leader_epochs(state, id));
         records.extend(elect_leaderless(state, id));
     } else if !lost_nothing {
-        records.extend(drop_lossy_replica(state, id, last_run.is_some()));
+        records.extend(drop_lossy_replica(state, id, disk));
     } else if state.is_active(id) {
         // The broker was a standalone node until now. Its old process must have ended, or the new process couldn't use
         // the data directory.
@@ -219,24 +225,47 @@ fn elect_leaderless(state: &ClusterState, id: NodeId) -> Vec<MetadataRecord> {
         .collect()
 }
 
-/// Removes a broker that may have lost acknowledged records from every ISR and ELR, except where it has the only
-/// replica.
+/// The disk with which a broker registers that may have lost acknowledged records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disk {
+    /// That of its last process, without what that process hadn't flushed.
+    Kept,
+    /// One that an earlier process has used: an older copy, or a disk that was away.
+    Earlier,
+    /// A new disk, or a mount point without its disk.
+    Empty,
+}
+
+/// Removes a broker that may have lost acknowledged records from every ISR and ELR. It stays eligible in these cases, while
+/// no replica is in sync:
 ///
-/// A broker that `has_kept_disk` has lost only what it hadn't flushed. It stays eligible where it is the last eligible
-/// replica, because no complete replica is left to wait for. After its election it compares its log with the others,
-/// and the longest log leads (`docs/adr/0043-replicated.md`).
-fn drop_lossy_replica(state: &ClusterState, id: NodeId, has_kept_disk: bool) -> Vec<MetadataRecord> {
-    let overrides = StateOverrides { lossy: Some(id), ..StateOverrides::none(Election::OnlyIfNeeded) };
+/// - It has kept its disk, and is the last eligible replica. No complete replica is left to wait for. After its election it
+///   compares its log with the others, and the longest log leads (`docs/adr/0043-replicated.md`).
+/// - Its disk is empty. The replica is marked as offline, so it can't lead before the broker has found its log.
+/// - It has an earlier disk, and the replica is offline. This may be the disk that the replica has waited for.
+fn drop_lossy_replica(state: &ClusterState, id: NodeId, disk: Disk) -> Vec<MetadataRecord> {
+    // An older program would begin an empty log, and report the replica as online.
+    let may_wait = state.metadata_version() >= MetadataVersion::V0_5;
     let concerned =
         state.partitions().filter(|(_, _, entry)| entry.isr.contains(&id) || entry.elr.contains(&id));
-    let stays = |entry: &PartitionEntry| has_kept_disk && entry.isr.is_empty() && entry.elr == [id];
-    let change = |(topic, partition, entry): (_, _, &PartitionEntry)| {
-        let mut record = state.partition_change(topic, partition, entry.clone(), &overrides)?;
+    let change = |(topic, partition, was): (_, _, &PartitionEntry)| {
+        let (mut wish, mut lossy) = (was.clone(), None);
+        match disk {
+            Disk::Kept if was.isr.is_empty() && was.elr == [id] => return None,
+            Disk::Kept => lossy = Some(id),
+            _ if !may_wait || !was.isr.is_empty() => lossy = Some(id),
+            _ if was.offline.contains(&id) => return None,
+            Disk::Empty => wish.offline.push(id),
+            // Even an only replica waits for an unclean election, because the later disk may return.
+            Disk::Earlier => wish.elr = without(&was.elr, &[id]),
+        }
+        let overrides = StateOverrides { lossy, ..StateOverrides::none(Election::OnlyIfNeeded) };
+        let mut record = state.partition_change(topic, partition, wish, &overrides)?;
         if let MetadataRecord::PartitionChange { entry, .. } = &mut record {
             // A replica without its disk is the worst candidate for an unclean election.
-            entry.last_known_elr.order_by_key(|node| *node == id && !has_kept_disk);
+            entry.last_known_elr.order_by_key(|node| *node == id && disk != Disk::Kept);
         }
         Some(record)
     };
-    concerned.filter(|(_, _, entry)| !stays(entry)).filter_map(change).collect()
+    concerned.filter_map(change).collect()
 }

@@ -13,6 +13,7 @@ mod offline;
 mod quotas;
 mod reassign;
 mod reversal;
+mod stamps;
 mod succession;
 mod tier;
 mod tokens;
@@ -82,6 +83,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         }
         Command::ReportReplicas { broker, broker_epoch, replicas } => {
             offline::report(state, broker, broker_epoch, replicas)
+        }
+        Command::StampDirs { broker, broker_epoch, stamps } => {
+            stamps::note(state, broker, broker_epoch, stamps)
         }
         Command::BalanceLeaders => Ok((election::balance(state), CommandOutcome::Done)),
         Command::HandOverLeaders => Ok((election::hand_over(state), CommandOutcome::Done)),

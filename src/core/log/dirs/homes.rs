@@ -56,6 +56,8 @@ impl fmt::Display for MoveEntry {
 pub struct DirListing {
     pub logs: SortedSet<TopicPartition>,
     pub entries: Vec<MoveEntry>,
+    /// The directory is an older copy of itself.
+    pub is_outdated: bool,
 }
 
 /// Something that a start has to do in one directory.
@@ -78,10 +80,11 @@ pub struct Resolution {
     pub leftovers: Vec<(usize, TopicPartition, Leftover)>,
     /// The moves that begin again, each with its target.
     pub resumed: Vec<(TopicPartition, usize)>,
+    /// The directories with further logs of a partition, beside the one in `homes`. Only their contents tell which one counts.
+    pub twins: SortedMap<TopicPartition, Vec<usize>>,
 }
 
-/// Of two logs of a partition, the one in the earlier listing counts. The roster orders the directories so that this is the
-/// newer log. `may_lack_dir` says whether a directory that isn't listed may return.
+/// `may_lack_dir` says whether a directory that isn't listed may return.
 #[must_use]
 pub fn resolve(dirs: &[DirListing], may_lack_dir: bool) -> Resolution {
     let entries = || (0..).zip(dirs).flat_map(|(dir, it)| it.entries.iter().map(move |entry| (dir, *entry)));
@@ -90,7 +93,7 @@ pub fn resolve(dirs: &[DirListing], may_lack_dir: bool) -> Resolution {
     for (dir, key) in (0..).zip(dirs).flat_map(|(dir, it)| it.logs.iter().map(move |key| (dir, *key))) {
         let has_left = left.iter().any(|(from, it)| (*from, it.key) == (dir, key));
         if !has_left && *found.homes.entry(key).or_insert(dir) != dir {
-            found.leftovers.push((dir, key, Leftover::SetAside(key)));
+            found.twins.entry(key).or_default().push(dir);
         }
     }
     for (dir, entry) in entries().filter(|(_, it)| it.stage == MoveStage::Future) {
@@ -113,8 +116,9 @@ pub fn resolve(dirs: &[DirListing], may_lack_dir: bool) -> Resolution {
     }
     for (dir, entry) in left {
         let (key, has_log) = (entry.key, dirs[dir].logs.contains(&entry.key));
-        let has_arrived = found.homes.contains_key(&key);
-        let removal = if has_arrived { Leftover::Delete(key) } else { Leftover::SetAside(key) };
+        let home = found.homes.get(&key).map(|home| &dirs[*home]);
+        let (has_arrived, is_copied) = (home.is_some(), home.is_some_and(|it| !it.is_outdated));
+        let removal = if is_copied { Leftover::Delete(key) } else { Leftover::SetAside(key) };
         // The target may return with a copy that needs the proof.
         if has_arrived || !may_lack_dir {
             found.leftovers.extend(has_log.then_some((dir, key, removal)));
@@ -134,7 +138,11 @@ mod tests {
     const LEFT: MoveEntry = MoveEntry { stage: MoveStage::Left, ..FUTURE };
 
     fn dir(has_log: bool, entries: &[MoveEntry]) -> DirListing {
-        DirListing { logs: has_log.then_some(KEY).into_iter().collect(), entries: entries.to_vec() }
+        DirListing {
+            logs: has_log.then_some(KEY).into_iter().collect(),
+            entries: entries.to_vec(),
+            is_outdated: false,
+        }
     }
 
     fn outcome(dirs: &[DirListing], may_lack_dir: bool) -> (Option<usize>, Vec<(usize, Leftover)>) {
@@ -170,10 +178,15 @@ mod tests {
     }
 
     #[test]
-    fn a_second_log_is_kept_but_not_used() {
-        assert_eq!(
-            outcome(&[dir(true, &[]), dir(true, &[])], false),
-            (Some(0), vec![(1, Leftover::SetAside(KEY))])
-        );
+    fn a_second_log_is_left_for_a_comparison() {
+        let found = resolve(&[dir(true, &[]), dir(true, &[])], false);
+        assert_eq!((found.leftovers, found.twins), (vec![], [(KEY, vec![1])].into()));
+    }
+
+    #[test]
+    fn a_log_in_an_older_copy_of_a_disk_is_no_proof_of_a_move() {
+        let old = DirListing { is_outdated: true, ..dir(true, &[]) };
+        let (_, steps) = outcome(&[old, dir(true, &[LEFT])], false);
+        assert_eq!(steps, [(1, Leftover::SetAside(KEY)), (1, Leftover::Remove(LEFT))]);
     }
 }

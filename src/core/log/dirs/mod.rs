@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `roster` | which of the configured paths have this node's directories, and which are new or offline |
 //! | `homes` | which directory has each log after a restart, whatever step a move had reached |
+//! | `twins` | which of several logs of one partition counts |
 //! | `placement` | which directory gets a new log |
 
 mod homes;
 mod placement;
 mod roster;
+mod twins;
 
 pub use homes::{DirListing, Leftover, MOVES_DIR_NAME, MoveEntry, MoveStage, Resolution, resolve};
 pub use placement::{Candidate, choose_dir};
 pub use roster::{Admission, Found, Membership, admit};
+pub use twins::{Twin, choose_twin};

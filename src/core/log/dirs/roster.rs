@@ -40,7 +40,7 @@ pub struct Membership {
     set: u64,
     /// Rises with each start.
     generation: u64,
-    /// A directory that was away comes after those that have stayed, because they may have newer logs of its partitions.
+    /// A directory that was away comes after those that have stayed, which know more of the last run.
     entries: Vec<Entry>,
 }
 

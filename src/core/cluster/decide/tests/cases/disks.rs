@@ -74,3 +74,50 @@ fn only_a_broker_with_all_its_directories_cordoned_gets_no_replicas() {
     }
     assert_eq!(with_cordon("/a,/gone"), (ErrorCode::None, None));
 }
+
+/// Broker 1 was the last replica in sync, and is down. Returns the epoch that its disk has.
+fn with_last_replica_down(replicas: &[i32]) -> (Cluster, Option<LastRun>) {
+    let mut it = cluster(replicas, 1);
+    it.0.apply(&MetadataRecord::Version(MetadataVersion::V0_5));
+    it.fence(&[2, 3, 1]);
+    it.unfence(&[2, 3]);
+    let disk = Some(LastRun::Complete(it.epoch(1)));
+    (it, disk)
+}
+
+#[test]
+fn a_last_replica_waits_for_its_disk_after_a_start_without_it() {
+    for replicas in [&[1][..], &[1, 2, 3]] {
+        let (mut it, disk) = with_last_replica_down(replicas);
+        it.register(1, None);
+        it.unfence(&[1]);
+        it.assert(-1, &[], &[1], &[]);
+        it.fence(&[1]);
+        it.register(1, disk);
+        report(&mut it, 1, ReplicaHealth::Online);
+        it.unfence(&[1]);
+        it.assert(1, &[1], &[], &[]);
+    }
+}
+
+#[test]
+fn an_only_replica_does_not_lead_from_a_disk_of_an_earlier_process() {
+    let (mut it, earlier) = with_last_replica_down(&[1]);
+    it.restart(1, true);
+    it.unfence(&[1]);
+    it.fence(&[1]);
+    it.register(1, earlier);
+    it.unfence(&[1]);
+    it.assert(-1, &[], &[], &[1]);
+}
+
+#[test]
+fn stamps_never_fall_and_outlast_the_absence_of_their_directory() {
+    let (mut it, _) = with_last_replica_down(&[1]);
+    for stamps in [vec![(7, 5), (8, 5)], vec![(7, 4), (9, 1)]] {
+        let command = Command::StampDirs { broker: NodeId(1), broker_epoch: it.epoch(1), stamps };
+        assert_eq!(it.run(command), CommandOutcome::Done);
+    }
+    let restored = ClusterState::decode(it.0.encode()).unwrap();
+    assert_eq!([7, 8, 9, 10].map(|dir| restored.dir_stamp(NodeId(1), dir)), [5, 5, 1, 0]);
+}
