@@ -266,7 +266,8 @@ class Field:
 # Ringlog's own tagged fields, by the structure that gets them. Their tag is far above Apache Kafka's, which skips them.
 OWN_TAG = {"versions": "0+", "taggedVersions": "0+", "tag": 10000}
 OWN_FIELDS = {
-    "OffsetCommitValue": [{"name": "Mirrored", "type": "bool", **OWN_TAG, "versions": "4+", "taggedVersions": "4+"}],
+    "OffsetCommitValue": [{"name": "Mirrored", "type": "bool", **OWN_TAG, "versions": "4+", "taggedVersions": "4+"},
+                          {"name": "LossEpoch", "type": "int32", "versions": "4+", "taggedVersions": "4+", "tag": 10001}],
     "StreamsGroupMemberMetadataValue": [{"name": "ShutdownBy", "type": "string", **OWN_TAG}],
     "DeleteShareGroupOffsetsRequest": [{"name": "Chosen", "type": "ChosenRecords", **OWN_TAG, "fields": [
         {"name": name, "type": kind, "versions": "0+"} for name, kind in (

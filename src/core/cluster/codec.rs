@@ -84,6 +84,7 @@ enums! {
         52 Partition { topic, entry: WithOffline },
         53 PartitionChange { topic, partition, entry: WithOffline },
         58 DirStamps { id, stamps },
+        59 Losses { partition, losses },
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -131,6 +132,7 @@ enums! {
         71 CreateToken { token, users },
         72 ReportReplicas { broker, broker_epoch, replicas },
         77 StampDirs { broker, broker_epoch, stamps },
+        78 NoteLoss { partition, loss },
         80 Mirror(command),
         81 Tier(command),
     }
@@ -242,6 +244,7 @@ structs! {
     MirroredPartition { backlog_end, final_end, stop: Long }
     SourceTopic { name, id, replication_factor, configs, skips_deleted, partitions }
 
+    Loss { epoch, end }
     Cut { epoch, offset }
     Reversal { at_ms, partitions }
     ReversedPartition { shared_end, cuts }

@@ -209,6 +209,11 @@ pub enum Command {
         broker_epoch: BrokerEpoch,
         stamps: Vec<(u64, u64)>,
     },
+    /// Note where a partition's log has ended after a loss.
+    NoteLoss {
+        partition: TopicPartition,
+        loss: crate::Loss,
+    },
     /// Transfer partitions from `leader` to followers that have longer logs.
     YieldLeadership {
         leader: NodeId,
@@ -358,7 +363,8 @@ impl Command {
     /// Whether the command is exempt from `limits::RECORDS_PER_PROPOSAL_MAX`. Commands caused by a broker's state
     /// change must never fail because of their size, while a client's request may. The commands that remove
     /// delegation tokens are exempt too, because one of them may have to remove all tokens. Mirror commands are exempt
-    /// because their size depends on the source cluster, and those of the tier because brokers send them.
+    /// because their size depends on the source cluster, and those of the tier because brokers send them. An unclean
+    /// election has to cover all partitions of a lost disk.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(
@@ -372,6 +378,7 @@ impl Command {
                 | Command::RemoveFollower { .. }
                 | Command::YieldLeadership { .. }
                 | Command::ReportReplicas { .. }
+                | Command::ElectLeaders { unclean: true, .. }
                 | Command::BalanceLeaders
                 | Command::HandOverLeaders
                 | Command::AlterUser { .. }

@@ -11,6 +11,7 @@ mod decide;
 mod demotion;
 mod entry;
 mod handover;
+mod loss;
 mod maintenance;
 mod mirror;
 mod names;
@@ -40,6 +41,7 @@ pub use decide::{acls_removed_by, check_config_change, check_new_mirrored_topic,
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use handover::{Handover, HandoverStep, LeaderMove, overtakes};
+pub use loss::Loss;
 pub use mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorScope, MirrorSource, MirroredPartition,
     MirroredTopic, OMISSIONS_MAX, Omission, Phase, SourceLogin, SourceTopic, is_followed_setting,

@@ -30,6 +30,8 @@ pub enum MetadataRecord {
     RemoveBroker { id: NodeId },
     /// Replaces `ClusterState::dir_stamps` of a broker.
     DirStamps { id: NodeId, stamps: Vec<(u64, u64)> },
+    /// Replaces `ClusterState::losses` of a partition.
+    Losses { partition: TopicPartition, losses: Vec<crate::Loss> },
     /// A topic was created. The records of its partitions follow.
     Topic { id: TopicId, name: Str, configs: SortedMap<String, String> },
     /// Adds the next partition to a topic.
@@ -113,6 +115,7 @@ impl MetadataRecord {
             | MetadataRecord::BrokerState { .. }
             | MetadataRecord::RemoveBroker { .. }
             | MetadataRecord::DirStamps { .. }
+            | MetadataRecord::Losses { .. }
             | MetadataRecord::BrokerConfigs { .. }
             | MetadataRecord::NodeConfigs { .. }
             | MetadataRecord::GroupConfigs { .. }

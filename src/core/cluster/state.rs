@@ -30,6 +30,7 @@ pub struct ClusterState {
     history: HistoryId,
     pub(super) brokers: SortedMap<NodeId, BrokerEntry>,
     pub(super) dir_stamps: SortedMap<NodeId, Vec<(u64, u64)>>,
+    pub(super) losses: SortedMap<TopicPartition, Vec<crate::Loss>>,
     pub(super) topics: Topics,
     naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
@@ -313,6 +314,9 @@ impl ClusterState {
                 self.dir_stamps.remove(id);
             }
             MetadataRecord::DirStamps { id, stamps } => drop(self.dir_stamps.insert(*id, stamps.clone())),
+            MetadataRecord::Losses { partition, losses } => {
+                drop(self.losses.insert(*partition, losses.clone()))
+            }
             MetadataRecord::Topic { id, name, configs } => {
                 let topic =
                     Topic { name: name.clone(), id: *id, configs: configs.clone(), partitions: Vec::new() };
@@ -362,6 +366,7 @@ impl ClusterState {
                 }
                 self.frozen.remove(topic);
                 self.reversals.remove(topic);
+                self.losses.retain(|key, _| key.topic != *topic);
                 // A log may begin before its version was raised, and nodes of 0.3.0 must reach the same state.
                 if self.version >= MetadataVersion::OLDEST {
                     self.deleted_topics.insert(*topic, self.applied);
@@ -443,6 +448,9 @@ impl ClusterState {
             records.push(MetadataRecord::Topic { id, name, configs });
             records
                 .extend(partitions.into_iter().map(|entry| MetadataRecord::Partition { topic: id, entry }));
+        }
+        for (&partition, losses) in &self.losses {
+            records.push(MetadataRecord::Losses { partition, losses: losses.clone() });
         }
         if !self.broker_configs.is_empty() {
             records.push(MetadataRecord::BrokerConfigs { configs: self.broker_configs.clone() });

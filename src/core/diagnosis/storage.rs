@@ -193,9 +193,9 @@ fn damage(id: i32, conditions: &[Condition]) -> Vec<Finding> {
     if !ends.is_empty() {
         found.push(Kind::RecordsLost.error(
             format!("Records may be lost: the former end of {}.", names(ends)),
-            "The journal was damaged, and no other replica had them. New records get the same offsets, so a group that \
-             had read further misses some of them.",
-            "Produce the missing records again, reset such groups, and give the topic more replicas. Then delete the \
+            "The journal was damaged, and no other replica had them. New records get the same offsets, so a running \
+             consumer that had read further may miss some of them.",
+            "Produce the missing records again, restart such consumers, and give the topic more replicas. Then delete the \
              files that end in .lost from the partition's directory.",
         ));
     }

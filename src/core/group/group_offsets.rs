@@ -198,6 +198,7 @@ mod tests {
                 expire_ms: (draw("expires", 2) == 0).then(|| wide("expiry")),
                 topic_id: TopicId([draw("identity", 3) as u8; 16]),
                 is_mirrored: draw("mirrored", 2) == 0,
+                loss_epoch: (wide("loss") >> 32) as i32,
                 commit_rate: Default::default(),
                 number,
             };

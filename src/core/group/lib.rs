@@ -16,6 +16,7 @@ mod coordinator;
 mod group_offsets;
 mod job;
 pub mod lag;
+mod losses;
 mod migration;
 mod offsets;
 mod packed_offsets;
@@ -34,6 +35,7 @@ pub use coordinator::{
     Activity, CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, Listing, TopicChange,
 };
 pub use job::GroupJob;
+pub use losses::Losses;
 pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::{GroupRecord, is_offset_key, lower_commit};
 pub use ringlog_streams::Lookup;

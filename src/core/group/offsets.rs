@@ -27,6 +27,8 @@ pub(super) struct OffsetAndMetadata {
     pub(super) topic_id: TopicId,
     /// Whether a mirror has copied the offset from another cluster.
     pub(super) is_mirrored: bool,
+    /// `Losses::last_epoch` of the partition at the time of the commit.
+    pub(super) loss_epoch: i32,
     pub(super) commit_rate: CommitRate,
     /// The commit's sequence number, which orders commits as they appear in the log.
     pub(super) number: u64,
@@ -42,6 +44,7 @@ impl From<&OffsetCommitValue> for OffsetAndMetadata {
             expire_ms: (value.expire_timestamp != -1).then_some(value.expire_timestamp),
             topic_id: value.topic_id,
             is_mirrored: value.mirrored,
+            loss_epoch: value.loss_epoch,
             commit_rate: CommitRate::default(),
             number: 0,
         }
@@ -58,6 +61,8 @@ impl From<&OffsetAndMetadata> for OffsetCommitValue {
             expire_timestamp: committed.expire_ms.unwrap_or(-1),
             topic_id: committed.topic_id,
             mirrored: committed.is_mirrored,
+            // The record of an offset with an expiry time has no such field.
+            loss_epoch: if committed.expire_ms.is_some() { 0 } else { committed.loss_epoch },
         }
     }
 }

@@ -68,7 +68,9 @@ impl Packer {
             it.leader_epoch.into(),
             it.commit_ms,
             it.expire_ms.map_or(0, |at_ms| at_ms.wrapping_sub(it.commit_ms)),
-            i64::from(it.expire_ms.is_some()) << 1 | i64::from(it.is_mirrored),
+            i64::from(it.loss_epoch) << 2
+                | i64::from(it.expire_ms.is_some()) << 1
+                | i64::from(it.is_mirrored),
             metadata,
             it.metadata.len() as i64,
             number.cast_signed(),
@@ -197,6 +199,7 @@ impl PackedTopic<'_> {
             expire_ms: (flags & 2 != 0).then(|| commit_ms.wrapping_add(kept_ms)),
             topic_id: self.all.topic_ids[(self.index as i64 + id) as usize],
             is_mirrored: flags & 1 != 0,
+            loss_epoch: (flags >> 2) as i32,
             commit_rate: CommitRate::default(),
             number: number.cast_unsigned(),
         }

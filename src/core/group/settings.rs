@@ -169,6 +169,7 @@ pub struct GroupSettings {
     pub leaders: Leaders,
     pub copies: Copies,
     pub letter_topics: LetterTopics,
+    pub losses: crate::Losses,
 }
 
 impl GroupSettings {
@@ -197,6 +198,7 @@ impl Default for GroupSettings {
             leaders: Leaders(Rc::new(|_| NodeId(0))),
             copies: Copies { stage: Rc::new(|_| None), is_reversed: Rc::new(|_| false) },
             letter_topics: LetterTopics(Rc::new(|_| false)),
+            losses: crate::Losses::default(),
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

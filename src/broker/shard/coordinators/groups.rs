@@ -173,7 +173,10 @@ fn settings(node: &NodeContext, record_bytes_max: usize) -> GroupSettings {
     let view = node.view().clone();
     let is_for_letters =
         move |name: &str| view.read().topic(name).is_some_and(|it| takes_letters(&it.configs));
+    let view = node.view().clone();
+    let losses = move |key| view.read().losses(key).iter().map(|it| (it.epoch.0, it.end)).collect();
     GroupSettings {
+        losses: ringlog_group::Losses(Rc::new(losses)),
         leaders: Leaders(Rc::new(leader)),
         letter_topics: LetterTopics(Rc::new(is_for_letters)),
         copies: Copies { stage: Rc::new(stage), is_reversed: Rc::new(is_reversed) },

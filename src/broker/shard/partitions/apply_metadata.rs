@@ -13,7 +13,7 @@ use super::stamps::Stamps;
 use super::twins;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all};
-use ringlog_cluster::{ClusterState, Topic, owner_shard};
+use ringlog_cluster::{ClusterState, Loss, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
 use ringlog_io::{LocalBoxFuture, TimeSlice};
 use ringlog_log::compact::CompactionPolicy;
@@ -23,7 +23,7 @@ use ringlog_shard_context::message::{ChangeScope, ToCoordinators, ToReplication,
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::roles::{assign, is_last_replica, is_only_replica, is_relied_on};
 use ringlog_shard_replicas::tier::TierConf;
-use ringlog_shard_replicas::{Partition, Replicas};
+use ringlog_shard_replicas::{Partition, Replicas, losses};
 use ringlog_storage::{
     ClosingLogs, DataDir, FoundLogs, LogConf, LogOpening, OpenError, OpenRequest, OpenedLog,
 };
@@ -408,7 +408,10 @@ impl MetadataApplier {
             opened = storage.open(request(LogOpening::Create)).await;
         }
         match opened {
-            Ok(OpenedLog { state, status }) => {
+            Ok(OpenedLog { state, status, has_lost_end }) => {
+                if has_lost_end {
+                    losses::report(&self.node, key, Loss { epoch: epoch_max, end: Some(state.log_end) });
+                }
                 let replica = Replica::new(self.node.id(), rules, state);
                 let meter = self.replicas.busy_topics().meter(key.topic, &name);
                 let mut partition = Partition::new(key, replica, status, name, meter);

@@ -5,7 +5,7 @@
 //! | `replicas`, `partition` | the table of replicas, and one replica |
 //! | `tracked`, `ticker`, `totals` | which replicas are active; their timers; sums and deadlines of all replicas |
 //! | `effects` | the messages that result from steps of the state machines |
-//! | `roles`, `comparison` | makes replicas leaders and followers; acts on logs that have lost their end |
+//! | `roles`, `comparison`, `losses` | makes replicas leaders and followers; acts on logs that have lost their end; reports that end |
 //! | `verification` | batches that wait until their transaction is verified |
 //! | `flushes` | the times of flushes whose records still wait for followers |
 //! | `busy_topics` | the traffic of the topics that clients use |
@@ -16,6 +16,7 @@ pub mod busy_topics;
 mod comparison;
 pub mod effects;
 mod flushes;
+pub mod losses;
 mod partition;
 pub mod remote;
 mod replicas;

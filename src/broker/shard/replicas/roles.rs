@@ -2,6 +2,7 @@
 //! leadership.
 
 use super::bootstrap::must_bootstrap;
+use super::losses;
 use super::replicas::Replicas;
 use super::tier::follow_head;
 use ringlog_base::{BrokerEpoch, NodeId, TopicPartition};
@@ -118,6 +119,7 @@ pub fn assign(replicas: &Replicas, key: TopicPartition) {
         node.metrics().count_isr_changes(shrunk, expanded);
     }
     if let Some(epoch) = leads_now.filter(|_| led_before != leads_now) {
+        losses::report_elections(replicas, key);
         out.send_local(ToCoordinators::Led { partition: key, topic, epoch });
     }
     out.send_local(ToReplication::SetLeader { partition: key, leader });

@@ -53,6 +53,8 @@ pub struct OpenRequest {
 pub struct OpenedLog {
     pub state: RecoveredState,
     pub status: LogStatus,
+    /// The only copy has lost its newest records, and nothing was appended since.
+    pub has_lost_end: bool,
 }
 
 /// Why a log isn't open.
@@ -316,8 +318,9 @@ impl LogStorage {
             status.set_state(LogState::Offline);
         }
         engine.closed.note_opened(key);
+        let has_lost_end = log.lost().contains(&(state.log_end..state.log_end));
         engine.logs.insert(key, log);
-        OpenedLog { state, status }
+        OpenedLog { state, status, has_lost_end }
     }
 
     /// Closes logs, including logs that couldn't be opened. Batches that aren't durable are dropped (`flush`), and no

@@ -11,6 +11,7 @@ pub struct OffsetCommitValue {
     pub expire_timestamp: i64,
     pub topic_id: TopicId,
     pub mirrored: bool,
+    pub loss_epoch: i32,
 }
 
 impl Default for OffsetCommitValue {
@@ -23,6 +24,7 @@ impl Default for OffsetCommitValue {
             expire_timestamp: -1,
             topic_id: TopicId::ZERO,
             mirrored: false,
+            loss_epoch: 0,
         }
     }
 }
@@ -49,6 +51,7 @@ impl Decode for OffsetCommitValue {
                 match tag {
                     0 => out.topic_id = TopicId(r.uuid()?),
                     10000 => out.mirrored = r.bool()?,
+                    10001 => out.loss_epoch = r.i32()?,
                     _ => return Ok(false),
                 }
                 Ok(true)
@@ -74,10 +77,14 @@ impl Encode for OffsetCommitValue {
         if version < 4 && self.mirrored {
             return Err(EncodeError { field: "OffsetCommitValue.Mirrored", version });
         }
+        if version < 4 && self.loss_epoch != 0 {
+            return Err(EncodeError { field: "OffsetCommitValue.LossEpoch", version });
+        }
         if flexible {
             w.uvarint(
                 u32::from(version >= 4 && self.topic_id != TopicId::ZERO)
-                    + u32::from(version >= 4 && self.mirrored),
+                    + u32::from(version >= 4 && self.mirrored)
+                    + u32::from(version >= 4 && self.loss_epoch != 0),
             );
             if version >= 4 && self.topic_id != TopicId::ZERO {
                 w.tagged_field(0, |w| {
@@ -88,6 +95,12 @@ impl Encode for OffsetCommitValue {
             if version >= 4 && self.mirrored {
                 w.tagged_field(10000, |w| {
                     w.bool(self.mirrored);
+                    Ok(())
+                })?;
+            }
+            if version >= 4 && self.loss_epoch != 0 {
+                w.tagged_field(10001, |w| {
+                    w.i32(self.loss_epoch);
                     Ok(())
                 })?;
             }

@@ -5,6 +5,7 @@ use super::refuse;
 use crate::change::{Election, StateOverrides};
 use crate::command::{CommandError, CommandOutcome, ElectionResult};
 use crate::entry::{PartitionEntry, Topic};
+use crate::loss::Loss;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::limits::LEADERS_MOVED_AT_ONCE_MAX;
@@ -27,6 +28,11 @@ pub(super) fn elect(
         let first = seen.insert((topic.clone(), partition));
         let result = if first { elect_one(state, &topic, partition, unclean) } else { election_not_needed() };
         let result = result.map(|(record, lossy)| {
+            if let (true, MetadataRecord::PartitionChange { entry, .. }, Some(key)) =
+                (lossy, &record, record.partition())
+            {
+                records.extend(state.loss_record(key, Loss { epoch: entry.leader_epoch, end: None }));
+            }
             records.push(record);
             lossy
         });

@@ -87,6 +87,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::StampDirs { broker, broker_epoch, stamps } => {
             stamps::note(state, broker, broker_epoch, stamps)
         }
+        Command::NoteLoss { partition, loss } => {
+            Ok((Vec::from_iter(state.loss_record(partition, loss)), CommandOutcome::Done))
+        }
         Command::BalanceLeaders => Ok((election::balance(state), CommandOutcome::Done)),
         Command::HandOverLeaders => Ok((election::hand_over(state), CommandOutcome::Done)),
         Command::Reassign { moves, factor_may_change } => {

@@ -208,6 +208,7 @@ impl GroupCoordinator {
             expire_ms: requested.expire_ms,
             topic_id: requested.topic_id,
             is_mirrored: requested.is_mirrored,
+            loss_epoch: self.settings.losses.last_epoch(requested.topic_id, key.partition),
             commit_rate: self.commit_rate(key, requested.offset, now),
             number: 0,
         };

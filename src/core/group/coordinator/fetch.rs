@@ -30,7 +30,10 @@ impl GroupCoordinator {
             let (committed, id) = (self.offsets.of_topic(group, topic), self.topic_id(topic, TopicId::ZERO));
             let one = |index| match stable && self.offsets.pending.has(group, topic, index) {
                 true => unstable(index),
-                false => fetched(index, committed.get(index).as_deref().filter(|it| is_of_topic(it, id))),
+                false => {
+                    let known = committed.get(index).filter(|it| is_of_topic(it, id));
+                    fetched(index, known.map(|it| self.settings.losses.apply(group, index, it)).as_deref())
+                }
             };
             indexes.map(one).collect()
         };

@@ -126,6 +126,7 @@ impl GroupCoordinator {
                     if list.len() >= most {
                         return;
                     }
+                    let committed = self.settings.losses.apply(id, partition, committed);
                     list.push(CommittedOffset {
                         group: id.clone(),
                         topic: topic.clone(),
@@ -224,6 +225,7 @@ impl GroupCoordinator {
                     if list.len() >= most {
                         return;
                     }
+                    let committed = self.settings.losses.apply(id, partition, committed);
                     let reader = owners.get(&(topic.clone(), partition));
                     let rate = committed.commit_rate;
                     list.push(ReadProgress {

@@ -265,3 +265,19 @@ fn a_joining_group_has_moved_only_with_the_topics_of_its_members() {
         assert_eq!(code(response.topics[0].partitions[0].error_code), expected, "{topic}");
     }
 }
+
+#[test]
+fn an_offset_goes_back_to_the_ends_that_were_lost_after_its_commit() {
+    let losses = std::rc::Rc::new(std::cell::RefCell::new(vec![]));
+    let known = losses.clone();
+    let known = crate::Losses(std::rc::Rc::new(move |_| known.borrow().clone()));
+    let mut bench = Bench::with(GroupSettings { losses: known, ..GroupSettings::default() });
+    bench.commit_as(8, commit("", -1, 100));
+    losses.borrow_mut().extend([(3, Some(40)), (5, Some(60))]);
+    assert_eq!(bench.committed(GROUP), 40);
+    bench.commit_as(8, commit("", -1, 100));
+    bench.restart();
+    assert_eq!(bench.committed(GROUP), 100);
+    losses.borrow_mut().push((7, Some(80)));
+    assert_eq!(bench.committed(GROUP), 80);
+}

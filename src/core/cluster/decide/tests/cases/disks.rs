@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::version::MetadataVersion;
-use crate::{LOG_DIRS_KEY, MetadataRecord, ReplicaHealth};
+use crate::{LOG_DIRS_KEY, Loss, MetadataRecord, ReplicaHealth};
+use ringlog_base::LeaderEpoch;
 use ringlog_base::shared_names::CORDON_KEY;
 
 fn cluster(replicas: &[i32], min_isr: usize) -> Cluster {
@@ -120,4 +121,18 @@ fn stamps_never_fall_and_outlast_the_absence_of_their_directory() {
     }
     let restored = ClusterState::decode(it.0.encode()).unwrap();
     assert_eq!([7, 8, 9, 10].map(|dir| restored.dir_stamp(NodeId(1), dir)), [5, 5, 1, 0]);
+}
+
+#[test]
+fn an_unclean_election_is_a_loss_whose_end_the_leader_reports() {
+    let (mut it, _) = with_last_replica_down(&[1, 2, 3]);
+    assert_eq!(it.elect(true), Ok(true));
+    let epoch = it.entry().leader_epoch;
+    assert_eq!(it.0.losses(KEY), [Loss { epoch, end: None }]);
+    for (later, end) in [(0, 7), (0, 9), (1, 20), (2, 30), (3, 40), (4, 50)] {
+        let loss = Loss { epoch: LeaderEpoch(epoch.0 + later), end: Some(end) };
+        assert_eq!(it.run(Command::NoteLoss { partition: KEY, loss }), CommandOutcome::Done);
+    }
+    let restored = ClusterState::decode(it.0.encode()).unwrap();
+    assert_eq!(Vec::from_iter(restored.losses(KEY).iter().filter_map(|it| it.end)), [7, 30, 40, 50]);
 }
