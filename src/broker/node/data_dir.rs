@@ -60,6 +60,9 @@ impl DataDir {
         let at =
             |what: &str, error: std::io::Error| format!("data directory {}: {what}: {error}", path.display());
         refuse_kafka(path)?;
+        if !path.join(LOG_DIR).exists() {
+            crate::mount_points::require_disk(path)?;
+        }
         std::fs::create_dir_all(path).map_err(|error| at("can't be created", error))?;
         let lock = ringlog_rt::DirLock::acquire(path)?;
         let (stored, logs) = (read_identity(path)?, path.join(LOG_DIR));

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `start` | `Node`: from the configuration to the last flush |
 //! | `data_dir` | the lock, the identity, and the marker of a clean shutdown |
+//! | `mount_points` | refuses a new directory whose disk isn't mounted |
 //! | `sockets` | binds the addresses |
 //! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
 //! | `log_dirs` | which of several directories the node can use |
@@ -30,6 +31,7 @@ mod handle;
 mod initial;
 mod key_server;
 mod log_dirs;
+mod mount_points;
 pub mod new_users;
 mod recent_log;
 pub mod restore;
