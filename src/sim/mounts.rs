@@ -25,6 +25,14 @@ impl Volume {
         let content = RefCell::new(Found::Empty { is_confirmed });
         Rc::new(Volume { disk: Disk::new(exec.clone(), scope), content, is_clean: Cell::new(false) })
     }
+
+    /// A copy of the disk as it is now, such as a cloud's snapshot of a running broker.
+    pub(super) fn copy(&self, exec: &Exec) -> Rc<Self> {
+        let copy = Volume::new(exec, false);
+        copy.disk.restore(&self.disk.snapshot(), std::path::Path::new(super::disk::ROOT));
+        copy.content.replace(self.content.borrow().clone());
+        copy
+    }
 }
 
 /// What a process has of the disks.

@@ -54,6 +54,8 @@ mod tests;
 mod tiering;
 mod voters;
 mod writer;
+#[cfg(feature = "slow-tests")]
+mod wrong_disks;
 
 use super::admin::creatable_topic;
 use super::broker::SimNode;
