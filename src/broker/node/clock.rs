@@ -1,5 +1,5 @@
 //! Detects jumps of the wall clock, by comparing it with the monotonic clock. Timeouts follow the monotonic clock, but
-//! record timestamps and retention follow the wall clock.
+//! record timestamps follow the wall clock.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -83,6 +83,7 @@ struct ShardContext {
     shards: u16,
     metrics: Registry,
     pools: Pools,
+    time: ringlog_shard::SharedTime,
     certificates: CertificateEnds,
     objects: Option<StoreClient>,
     /// Passes operators' queries to the shards.
@@ -202,6 +203,7 @@ impl Node {
             opening: Opening::default(),
             metrics,
             pools,
+            time: ringlog_shard::SharedTime::default(),
             certificates,
             disks: dirs.are_new().into_iter().map(|is_new| (SharedDisk::new(shards), is_new)).collect(),
             objects: conf
@@ -396,6 +398,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         token_verifiers: ctx.token_verifiers.clone(),
         clean_epoch: ctx.clean_epoch,
         pools: ctx.pools.clone(),
+        time: ctx.time.clone(),
 
         objects: ctx.objects.as_ref().map(|client| Box::new(client.store(Some(world.clone()))) as _),
         tables: ctx.metrics.of(usize::from(id.0)).clone(),

@@ -233,6 +233,7 @@ impl Watch {
         let wall_ms = self.world.wall_ms();
         let (jump_ms, jump_ago_ms) = samples.clock.last_jump().map_or((0, 0), |(ms, at)| (ms, since(at)));
         found.push(Condition::Clock { wall_ms, jump_ms, jump_ago_ms });
+        found.extend(shard.expiry_condition());
         found.push(Condition::Version(env!("CARGO_PKG_VERSION").to_owned()));
         found.extend(process.certificates.conditions(wall_ms / 1000, process.listeners));
         found.extend(process.dir.conditions());

@@ -30,6 +30,7 @@ mod start_watch;
 pub use conditions::{BrokerStanding, Standings};
 pub use memory::MemoryReport;
 pub use ringlog_shard_context::message::ShardMessage;
+pub use ringlog_shard_context::node::SharedTime;
 pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_shard_requests::TokenVerifiers;
 pub use ringlog_storage::{RESERVE_FILE, RESERVE_STEP_BYTES, SharedDisk};

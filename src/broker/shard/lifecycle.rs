@@ -6,6 +6,7 @@ use crate::{DirSetup, ShardSetup, StartWatch};
 use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, ShardId, SortedSet};
 use ringlog_io::{LocalBoxFuture, Stream, Task, TimeSlice};
+use ringlog_metrics::condition::Condition;
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_shard_context::mesh::BufferedMesh;
 use ringlog_shard_context::message::ShardMessage;
@@ -60,7 +61,7 @@ impl Shard {
     #[must_use]
     pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
-        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, tables, .. } = setup;
+        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, time, tables, .. } = setup;
         let mut start_watches = Vec::new();
         let open = |(index, DirSetup { files, path, disk, is_new })| {
             let (watch, files) = StartWatch::begin(&world, &node.log_dirs, index, files);
@@ -79,7 +80,7 @@ impl Shard {
         let dirs: Rc<[DataDir]> = setup.dirs.into_iter().enumerate().map(open).collect();
         let (shard_id, shards, metrics) = (setup.mesh.shard_id(), setup.mesh.shards(), tables.shard);
         let shared =
-            NodeSetup { world, conf, node, cluster_id, clean_epoch, shard_id, shards, pools, metrics };
+            NodeSetup { world, conf, node, cluster_id, clean_epoch, shard_id, shards, pools, time, metrics };
         let node = NodeContext::new(shared, view);
         let (mesh, profile) = (Rc::new(BufferedMesh::new(setup.mesh)), Rc::<OwnProfile>::default());
         let replicas = Replicas::new(node.clone(), new_storage(&node, &dirs));
@@ -243,6 +244,12 @@ impl Shard {
     #[must_use]
     pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
         self.0.node.broker_epoch()
+    }
+
+    /// Says by how much expiry lags behind the wall clock, if that is much. Only the first shard knows it.
+    #[must_use]
+    pub fn expiry_condition(&self) -> Option<Condition> {
+        self.0.metadata.expiry_condition()
     }
 
     /// Whether this is shard 0, which does the broker-wide work.

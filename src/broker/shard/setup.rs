@@ -8,6 +8,7 @@ use ringlog_conf::BrokerConf;
 use ringlog_io::{Files, Mesh, World};
 use ringlog_metrics::ShardTables;
 use ringlog_security::peers::PeerSecrets;
+use ringlog_shard_context::node::SharedTime;
 use ringlog_shard_requests::TokenVerifiers;
 use ringlog_storage::SharedDisk;
 
@@ -32,7 +33,8 @@ pub struct ShardSetup {
     pub clean_epoch: Option<BrokerEpoch>,
     /// The broker's memory, which all its shards share.
     pub pools: Pools,
-
+    /// The same value for all shards of a process.
+    pub time: SharedTime,
     /// The place that `remote.storage.url` names.
     pub objects: Option<Box<dyn ringlog_io::ObjectStore>>,
     pub tables: ShardTables,

@@ -317,6 +317,10 @@ pub enum Condition {
         jump_ms: i64,
         jump_ago_ms: u64,
     },
+    /// The node's clock has moved ahead by so much without a second clock that confirms it, so expiry lags behind it.
+    ExpiryDelayed {
+        by_ms: u64,
+    },
     /// The version of the node's program.
     Version(String),
 }

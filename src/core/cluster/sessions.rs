@@ -190,10 +190,12 @@ impl Sessions {
             (session.wants_fence, session.wants_shutdown) = (beat.wants_fence, beat.wants_shutdown);
         }
         let caught_up = has_caught_up(session);
+        // A fencing that waits for its turn takes place despite this heartbeat, which therefore must renew no lease.
+        let is_being_fenced = session.proposed.is_some_and(|(flags, _)| flags.fenced);
         self.due |= self.wanted_flags(now, state, beat.broker, entry) != entry.flags();
         HeartbeatReply {
             error: ErrorCode::None,
-            fenced: entry.fenced,
+            fenced: entry.fenced || is_being_fenced,
             may_shut_down: beat.wants_shutdown && self.may_stop(state, beat.broker, entry),
             caught_up,
             demotion: state.demotion(beat.broker),

@@ -12,7 +12,10 @@ const APART_MIN_MS: u64 = 2000;
 /// How long after a clock jump it is still reported. A clock that is still wrong is always reported.
 const JUMP_REPORTED_MS: u64 = 3_600_000;
 
-const EFFECT: &str = "Retention deletes records by the clock, too early or too late. Records may get wrong times, and \
+/// A lone broker is often down for a night, and rarely for longer.
+const LONG_DOWNTIME_MS: u64 = 86_400_000;
+
+const EFFECT: &str = "Records may be kept too long and get wrong times, delayed jobs may come early or late, and \
                       certificates and logins may count as expired.";
 const ADVICE: &str = "Look at the time service of that machine (`timedatectl`, `chronyc tracking`). It should correct \
                       the clock slowly, and never jump after the start.";
@@ -29,6 +32,9 @@ struct Clock {
     ahead_ms: i64,
     jump_ms: i64,
     jump_ago_ms: u64,
+    /// By how much expiry lags behind the clock.
+    #[serde(default)]
+    unconfirmed_ms: u64,
 }
 
 impl Clocks {
@@ -38,7 +44,17 @@ impl Clocks {
         let clock = |(id, condition): (i32, &Condition)| {
             let Condition::Clock { wall_ms, jump_ms, jump_ago_ms } = *condition else { return None };
             let ahead_ms = wall_ms.saturating_sub(wall_ms.clamp(before.min(after), after));
-            Some(Clock { node: Some(id), ahead_ms, jump_ms, jump_ago_ms })
+            let unconfirmed_ms = facts.conditions().find_map(|(other, it)| match it {
+                Condition::ExpiryDelayed { by_ms } if other == id => Some(*by_ms),
+                _ => None,
+            });
+            Some(Clock {
+                node: Some(id),
+                ahead_ms,
+                jump_ms,
+                jump_ago_ms,
+                unconfirmed_ms: unconfirmed_ms.unwrap_or(0),
+            })
         };
         Clocks(facts.conditions().filter_map(clock).collect())
     }
@@ -46,6 +62,26 @@ impl Clocks {
 
 /// `own_ahead_ms` is the clock of the machine on which `ringlog doctor` runs.
 pub(crate) fn judge(Clocks(nodes): &Clocks, own_ahead_ms: Option<i64>) -> Vec<Finding> {
+    let mut found = compare(nodes, own_ahead_ms);
+    found.extend(nodes.iter().filter_map(delayed_expiry));
+    found
+}
+
+fn delayed_expiry(clock: &Clock) -> Option<Finding> {
+    let (id, by) = (clock.node.filter(|_| clock.unconfirmed_ms > 0)?, time(clock.unconfirmed_ms));
+    let problem = format!(
+        "Broker {id} has suspended expiry by its new time: its clock has moved ahead by {by}, in a jump or a downtime, and no \
+         second clock confirms that."
+    );
+    let effect =
+        "Records stay until the broker has run for their retention time. Offsets and tombstones stay longer.";
+    let advice = "Check the date of that machine (`timedatectl`), and correct it if it is wrong. If it is right, there is \
+                  nothing to do: the broker accepts it after running for as long again, at most for a week.";
+    let level = if clock.unconfirmed_ms >= LONG_DOWNTIME_MS { Level::Warning } else { Level::Note };
+    Some(Kind::Clock.error(problem, effect, advice).at(level).on(id))
+}
+
+fn compare(nodes: &[Clock], own_ahead_ms: Option<i64>) -> Vec<Finding> {
     let own =
         own_ahead_ms.filter(|_| !nodes.is_empty()).map(|ahead_ms| Clock { ahead_ms, ..Clock::default() });
     let clocks: Vec<Clock> = nodes.iter().copied().chain(own).collect();

@@ -320,6 +320,16 @@ fn the_clock_that_differs_is_named() {
 }
 
 #[test]
+fn suspended_expiry_is_a_warning_after_more_than_a_night() {
+    for (hours, level, by) in [(12, Level::Note, "by 12h"), (48, Level::Warning, "by 2d")] {
+        let clock = Condition::Clock { wall_ms: 50, jump_ms: 0, jump_ago_ms: 0 };
+        let conditions = vec![clock, Condition::ExpiryDelayed { by_ms: hours * 3_600_000 }];
+        let facts = Facts { nodes: [(1, conditions)].into(), asked_ms: (0, 100), ..Facts::default() };
+        only(&facts, Kind::Clock, level, &["suspended expiry", by]);
+    }
+}
+
+#[test]
 fn load_is_a_finding_only_if_a_broker_suffers() {
     let client = |id: &str, requests, produce_requests, produced_records: f64| ClientActivity {
         client_id: id.into(),

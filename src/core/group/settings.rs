@@ -2,6 +2,7 @@
 
 use super::call::ClientIdentity;
 pub use ringlog_base::Now;
+use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::memory::Pool;
 use ringlog_base::{NodeId, SortedMap, TopicId, TopicPartition};
 use ringlog_conf::streams::StreamsSettings;
@@ -159,6 +160,8 @@ pub struct GroupSettings {
     pub offsets_retention_ms: i64,
     /// `offsets.retention.check.interval.ms`.
     pub retention_check_ms: u64,
+    /// The time by which offsets and groups expire.
+    pub clock: Arc<ExpiryClock>,
     /// The largest record that the partition accepts.
     pub record_bytes_max: usize,
     /// The memory pool that all group coordinators of the broker share. Changing it doesn't affect a running
@@ -211,6 +214,7 @@ impl Default for GroupSettings {
             migration: MigrationPolicy::Bidirectional,
             offset_metadata_max: 4096,
             offsets_retention_ms: 7 * 24 * 3_600_000,
+            clock: Arc::default(),
             retention_check_ms: 600_000,
             record_bytes_max: 1_000_000,
             memory: Pool::unlimited(),

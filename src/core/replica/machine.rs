@@ -46,6 +46,8 @@ pub struct Replica {
     acks: WaitingAcks,
     fetches: WaitingFetches,
     election: Option<ComingElection>,
+    /// Whether another broker can take over without this replica's knowledge (`docs/adr/0075-leases.md`).
+    needs_lease: bool,
 }
 
 impl Replica {
@@ -54,7 +56,7 @@ impl Replica {
     pub fn new(me: NodeId, rules: Rules, recovered: RecoveredState) -> Self {
         let (role, log) = (Role::Follower(Following::default()), ReplicaLog::new(rules, recovered));
         let (standing, acks, fetches) = Default::default();
-        Replica { me, role, log, standing, acks, fetches, election: None }
+        Replica { me, role, log, standing, acks, fetches, election: None, needs_lease: false }
     }
 
     /// The log's offsets, producers and epochs, which only the replica changes.
@@ -89,7 +91,31 @@ impl Replica {
         Some(self.isr()?.flushed_by_candidates(successor).max(self.log.high_watermark()))
     }
 
+    /// From now on, `step` acknowledges only committed records. The others need `acknowledge_under_lease`.
+    pub fn require_lease(&mut self) {
+        self.needs_lease = true;
+    }
+
+    /// Whether `acknowledge_under_lease` would answer a producer.
+    #[must_use]
+    #[inline]
+    pub fn awaits_lease(&self) -> bool {
+        self.acks
+            .first_for_leader()
+            .is_some_and(|upto| upto <= self.leased_limits().leader && self.is_serving())
+    }
+
+    /// Answers acks=1 without waiting for the followers. The caller has just seen that the broker holds its lease.
+    pub fn acknowledge_under_lease(&mut self, out: &mut ReplicaEffects) {
+        self.acks.release(self.leased_limits(), out);
+    }
+
     fn ack_limits(&self) -> AckLimits {
+        let AckLimits { leader, all } = self.leased_limits();
+        AckLimits { leader: if self.needs_lease { leader.min(all) } else { leader }, all }
+    }
+
+    fn leased_limits(&self) -> AckLimits {
         let leader = self.log.ack_limit().min(self.handed_over_end().unwrap_or(Offset::MAX));
         AckLimits { leader, all: self.log.high_watermark() }
     }
@@ -234,8 +260,7 @@ impl Replica {
         }
     }
 
-    /// Whether a replica that has just had a `Tick` needs further ones. If not, a tick does nothing before the next event,
-    /// except that it expires producers.
+    /// Whether a replica that has just had a `Tick` needs further ones. If not, a tick does nothing before the next event.
     #[must_use]
     pub fn needs_ticks(&self) -> bool {
         let Role::Leader { isr, comparison, .. } = &self.role else { return false };
@@ -453,7 +478,6 @@ impl Replica {
             .take_if(|it| now_ms.saturating_sub(it.announced_ms).saturating_abs() >= ELECTION_WAIT_MS);
         let why = "not all required replicas stored the record in time; it may still become durable";
         self.reject_producers(ErrorCode::RequestTimedOut, why, out, |ack| ack.deadline_ms <= now_ms);
-        self.log.forget_idle_producers(now_ms, self.log.rules().producer_expiry_ms);
         self.review_comparison(now_ms, out);
         let Role::Leader { isr, comparison, .. } = &mut self.role else { return };
         // The last request to elect the successor may have been lost.

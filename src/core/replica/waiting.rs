@@ -37,6 +37,11 @@ impl WaitingAcks {
         self.leader.is_empty() && self.all.is_empty()
     }
 
+    /// The end of the first records that wait for the leader only.
+    pub(crate) fn first_for_leader(&self) -> Option<Offset> {
+        self.leader.front().map(|(upto, ..)| *upto)
+    }
+
     pub(crate) fn acknowledged_end(&self) -> Offset {
         self.acknowledged_end
     }

@@ -1,5 +1,6 @@
 //! The operator's settings for transactions.
 
+use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::memory::Pool;
 use std::sync::Arc;
 
@@ -10,6 +11,8 @@ pub struct TxnSettings {
     pub id_expiration_ms: i64,
     /// `transaction.remove.expired.transaction.cleanup.interval.ms`.
     pub expiration_check_ms: u64,
+    /// The time by which transactional IDs expire.
+    pub clock: Arc<ExpiryClock>,
     /// Maximum size of a record in the partition.
     pub record_bytes_max: usize,
     /// The memory that all transaction coordinators of the broker share.
@@ -22,6 +25,7 @@ impl Default for TxnSettings {
         TxnSettings {
             id_expiration_ms: 7 * 24 * 3_600_000,
             expiration_check_ms: 3_600_000,
+            clock: Arc::default(),
             record_bytes_max: 1_000_000,
             memory: Pool::unlimited(),
         }

@@ -8,9 +8,10 @@ use super::tasks::PendingAnswers;
 use super::view::MetadataView;
 
 use futures_lite::future::or;
+use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::memory::{Pool, PoolKind, Pools};
 use ringlog_base::notify::Notify;
-use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, SortedMap, TopicPartition};
+use ringlog_base::{BrokerEpoch, Lease, NodeId, Now, ShardId, SortedMap, TopicPartition};
 use ringlog_cluster::{ClusterState, NodeInfo, Slack};
 use ringlog_conf::{BrokerConf, EffectiveConf};
 use ringlog_io::World;
@@ -43,6 +44,13 @@ pub enum ShardStage {
     Draining,
 }
 
+/// What the first shard finds out about the time, and the other shards of its process read.
+#[derive(Clone, Default)]
+pub struct SharedTime {
+    lease: Arc<Lease>,
+    clock: Arc<ExpiryClock>,
+}
+
 /// The contents of a `NodeContext` that are known when the shard is created.
 pub struct NodeSetup {
     pub world: World,
@@ -53,6 +61,7 @@ pub struct NodeSetup {
     pub shard_id: ShardId,
     pub shards: u16,
     pub pools: Pools,
+    pub time: SharedTime,
     pub metrics: Arc<ShardMetrics>,
 }
 
@@ -209,6 +218,32 @@ impl NodeContext {
     pub fn now(&self) -> Now {
         let mono_ms = u64::try_from(self.world().mono().as_millis()).unwrap_or(u64::MAX);
         Now { mono_ms, wall_ms: self.world().wall_ms() }
+    }
+
+    /// The time by which anything expires. `now` isn't fit for that.
+    pub fn clock(&self) -> &Arc<ExpiryClock> {
+        &self.setup.time.clock
+    }
+
+    /// See `ExpiryClock::agreed_ms`.
+    #[inline]
+    pub fn agreed_ms(&self, wall_ms: i64) -> i64 {
+        self.clock().agreed_ms(wall_ms, || self.now().mono_ms)
+    }
+
+    /// `now`, for a state machine that stores the time, or compares it with stored times.
+    pub fn agreed_now(&self) -> Now {
+        let now = self.now();
+        Now { wall_ms: self.agreed_ms(now.wall_ms), ..now }
+    }
+
+    pub fn lease(&self) -> &Lease {
+        &self.setup.time.lease
+    }
+
+    /// Whether the leaders on this shard know that they still lead.
+    pub fn holds_lease(&self) -> bool {
+        self.lease().holds(self.now(), self.view().replicas_applied())
     }
 
     /// The time to add to a timeout for another node, because this shard has been short of processor time.

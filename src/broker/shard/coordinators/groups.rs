@@ -194,6 +194,7 @@ fn settings(node: &NodeContext, record_bytes_max: usize) -> GroupSettings {
         offsets_retention_ms: i64::try_from(millis(conf.offsets_retention)).unwrap_or(i64::MAX),
         retention_check_ms: millis(conf.offsets_retention_check),
         record_bytes_max,
+        clock: node.clock().clone(),
         memory: node.pool(PoolKind::Groups).clone(),
         topic_access: node
             .conf()
@@ -329,7 +330,7 @@ impl CoordinatorHost<GroupCoordinator> {
     /// Handles transaction markers that were appended to coordinators' logs. The offsets that these transactions have
     /// committed now take effect.
     pub(super) fn end_transactions(&self, markers: &[(TopicPartition, MarkOp, Offset)]) {
-        let now_ms = self.node().now().wall_ms;
+        let now_ms = self.node().agreed_now().wall_ms;
         for (key, op, end) in markers {
             self.with_ready(*key, |coordinator| {
                 coordinator.transaction_ended(op.producer_id, op.marker.committed, *end, now_ms);

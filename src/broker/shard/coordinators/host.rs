@@ -274,7 +274,7 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             if !hosted.contains_key(&key) {
                 return;
             }
-            let now = self.node.now();
+            let now = self.node.agreed_now();
             if *closing {
                 machine.step(now, Event::<M>::Close, effects);
             }
@@ -362,8 +362,9 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
         let State { hosted, effects, .. } = &mut *state;
         let Some(Hosted::Ready(machine)) = hosted.get_mut(&key) else { return };
         let deadline = machine.deadline_ms();
-        machine
-            .step_within(&self.node, self.log.record_bytes_max(key), |it| step(it, self.node.now(), effects));
+        machine.step_within(&self.node, self.log.record_bytes_max(key), |it| {
+            step(it, self.node.agreed_now(), effects)
+        });
         let placed = self.perform(key, author, machine, effects);
         if machine.deadline_ms() < deadline || deadline.is_none() {
             self.timers_due.notify();

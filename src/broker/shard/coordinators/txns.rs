@@ -47,6 +47,7 @@ impl CoordinatorMachine for TxnCoordinator {
             id_expiration_ms: i64::try_from(millis(conf.id_expiration)).unwrap_or(i64::MAX),
             expiration_check_ms: millis(conf.expiration_check),
             record_bytes_max,
+            clock: node.clock().clone(),
             memory: node.pool(PoolKind::Transactions).clone(),
         };
         TxnCoordinator::new(settings, epoch)

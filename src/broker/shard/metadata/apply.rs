@@ -66,6 +66,7 @@ impl Metadata {
             MetadataChange::Apply(index, records) => (Some(index), self.apply(&records, &mut out)),
             MetadataChange::Reopen(partition) => (None, changed([], [partition], [])),
         };
+        self.node.lease().note_records(self.node.view().read().applied());
         self.node.route(out);
         if let Some(logger) = self.logger.as_ref().filter(|_| is_news) {
             let now = self.node.world().mono();

@@ -1,9 +1,11 @@
 //! Finds out whether this broker has probably been replaced without getting the metadata that says so
 //! (`docs/adr/0050-half-broken-brokers.md`). A broker that went on naming itself as the leader would keep its clients.
 //!
-//! Time is counted in ticks, so a pause of this process doesn't look like the silence of other nodes.
+//! Time is counted in ticks, so a pause of this process doesn't look like the silence of other nodes. `lease` guards the
+//! acknowledgements after a pause.
 
 use super::Metadata;
+use super::lease::LeaseKeeper;
 use super::logging::list;
 use ringlog_base::{NodeId, SortedMap, SortedSet};
 use ringlog_cluster::{HeartbeatReply, Withdrawal};
@@ -143,6 +145,7 @@ impl Metadata {
             let period = node.conf().cluster.session_timeout / TICKS_PER_SESSION;
             node.sleep_watchfully(node.world().rest_of_period(period)).await;
             health.contact_mut().excuse(node.world().mono().saturating_sub(began), node.slack());
+            self.lease.iter().for_each(LeaseKeeper::probe_if_silent);
             let voters = node.view().voters(node.conf());
             let mut others = SortedSet::from_iter(voters.iter().copied());
             others.extend(node.view().read().brokers().filter(|(_, it)| it.is_active()).map(|(id, _)| id));

@@ -3,19 +3,24 @@
 //! Every shard has a copy of the metadata and applies committed changes to it (`apply`). The changes come from the
 //! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). The first shard also registers
 //! the broker (`registration`), with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker
-//! can lead partitions (`health`, `contact`, `shutdown`). `logging` writes what a person on call should know.
+//! can lead partitions (`health`, `contact`, `shutdown`). It finds out how long the broker is sure to lead (`lease`), and how
+//! far its clock can be trusted (`clock`). `logging` writes what a person on call should know.
 
 mod apply;
 mod broker_epoch;
+mod clock;
 mod contact;
 mod health;
+mod lease;
 mod logging;
 mod quorum;
 mod registration;
 mod shutdown;
 
 use apply::MetadataChange;
+use clock::ClockKeeper;
 use health::Health;
+use lease::LeaseKeeper;
 use logging::{BrokerLogger, Obstacle, WaitLogger};
 use quorum::MetadataQuorum;
 use registration::BrokerLifecycle;
@@ -33,7 +38,7 @@ use ringlog_shard_context::view::MetadataWriter;
 use ringlog_storage::DataDir;
 use ringlog_wire::Str;
 use shutdown::Shutdown;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 
 use std::rc::Rc;
@@ -58,6 +63,11 @@ pub struct Metadata {
     quorum: Option<Rc<MetadataQuorum>>,
     /// This broker's registration with the active controller; `None` except on the first shard.
     lifecycle: Option<Rc<BrokerLifecycle>>,
+    /// `None` except on the first shard.
+    lease: Option<Rc<LeaseKeeper>>,
+    dirs: Rc<[DataDir]>,
+    /// Set when the first shard starts.
+    clock: OnceCell<Rc<ClockKeeper>>,
     /// Writes the log lines about this broker and its followers. Exists only on the first shard of a node with peers.
     logger: Option<RefCell<BrokerLogger>>,
 }
@@ -74,8 +84,9 @@ impl Metadata {
         let quorum = node
             .is_first()
             .then(|| MetadataQuorum::new(node.clone(), health.clone(), dirs.clone(), profile, node_metrics));
-        let lifecycle = quorum.clone().map(|quorum| {
-            BrokerLifecycle::new(node.clone(), quorum, health.clone(), shutdown.clone(), &dirs)
+        let lease = quorum.clone().map(|quorum| LeaseKeeper::new(node.clone(), quorum));
+        let lifecycle = quorum.clone().zip(lease.clone()).map(|(quorum, lease)| {
+            BrokerLifecycle::new(node.clone(), quorum, lease, health.clone(), shutdown.clone(), &dirs)
         });
         let has_logger = node.is_first() && node.conf().cluster.has_peers();
         let logger = has_logger.then(|| RefCell::new(BrokerLogger::new(node.id())));
@@ -89,6 +100,9 @@ impl Metadata {
             shutdown,
             quorum,
             lifecycle,
+            lease,
+            dirs,
+            clock: OnceCell::new(),
             logger,
         })
     }
@@ -106,6 +120,7 @@ impl Metadata {
             }
             let (Some(quorum), Some(lifecycle)) = (&self.quorum, &self.lifecycle) else { return Ok(()) };
             quorum.start().await?;
+            _ = self.clock.set(ClockKeeper::start(&self.node, &self.dirs).await);
             self.node.world().spawn(lifecycle.clone().registration_task());
             if self.logger.is_some() && self.node.conf().cluster.roles.broker {
                 self.node.world().spawn(self.clone().contact_task());
@@ -129,6 +144,10 @@ impl Metadata {
         found
             .extend(contact.demotion().map(|reason| Condition::Demoted { broker: self.node.id().0, reason }));
         found
+    }
+
+    pub fn expiry_condition(&self) -> Option<Condition> {
+        self.clock.get()?.condition()
     }
 
     /// What keeps this node from taking part in the cluster, if something does. Only the first shard knows it.
@@ -169,7 +188,10 @@ impl Metadata {
             }
             ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),
             ToMetadata::Greeted { node, profile } => self.quorum().take_profile(node, profile),
-            ToMetadata::PeerLost(node) => self.quorum().peer_lost(node, out),
+            ToMetadata::PeerLost(node) => {
+                self.quorum().peer_lost(node, out);
+                self.lease.iter().for_each(LeaseKeeper::probe);
+            }
             ToMetadata::PortClosed(is_closed) => self.quorum().set_port_closed(is_closed),
             ToMetadata::AnswerPeer { from, request } => {
                 self.node.world().spawn(self.quorum().clone().answer_peer(from, *request));

@@ -2,6 +2,7 @@
 //! the active controller.
 
 use super::health::Health;
+use super::lease::LeaseKeeper;
 use super::quorum::MetadataQuorum;
 use super::shutdown::Shutdown;
 use super::{broker_epoch, random_id};
@@ -34,6 +35,7 @@ const MIN_INSYNC: &str = "min.insync.replicas";
 pub(super) struct BrokerLifecycle {
     node: Rc<NodeContext>,
     quorum: Rc<MetadataQuorum>,
+    lease: Rc<LeaseKeeper>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
     dirs: EveryDir,
@@ -50,6 +52,7 @@ impl BrokerLifecycle {
     pub(super) fn new(
         node: Rc<NodeContext>,
         quorum: Rc<MetadataQuorum>,
+        lease: Rc<LeaseKeeper>,
         health: Rc<Health>,
         shutdown: Rc<Shutdown>,
         dirs: &Rc<[DataDir]>,
@@ -58,6 +61,7 @@ impl BrokerLifecycle {
             dirs: EveryDir::new(node.world(), dirs),
             node,
             quorum,
+            lease,
             health,
             shutdown,
             rejection: RefCell::default(),
@@ -268,11 +272,12 @@ impl BrokerLifecycle {
 
     /// Delivers one heartbeat, and acts on its reply.
     async fn deliver(self: Rc<Self>, heartbeat: Heartbeat, result: OneShot<Option<HeartbeatReply>>) {
-        let Heartbeat { epoch, sequence, .. } = heartbeat;
+        let (epoch, sequence, sent) = (heartbeat.epoch, heartbeat.sequence, self.node.now());
         self.health.contact_mut().note_sent();
         let reply = self.quorum.send_heartbeat(heartbeat, || self.answered.get() > sequence).await;
         result.send(reply);
-        let Some(reply) = reply else { return };
+        let Some(reply) = reply else { return self.lease.probe() };
+        self.lease.take_reply(sent, !reply.fenced && reply.caught_up);
         self.answered.set(sequence);
         self.health.contact_mut().note_answered(&reply);
         if reply.error != ErrorCode::None {

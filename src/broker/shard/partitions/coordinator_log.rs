@@ -58,7 +58,7 @@ impl CoordinatorLog for CoordinatorLogs {
         author: Author,
     ) -> Result<Offset, ErrorCode> {
         let bound = self.record_bytes_max(key);
-        let now_ms = self.replicas.node().world().wall_ms();
+        let now_ms = self.replicas.node().agreed_now().wall_ms;
         let mut rest = records;
         let mut end = 0;
         while !rest.is_empty() {

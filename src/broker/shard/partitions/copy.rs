@@ -42,7 +42,8 @@ pub(super) fn copy(
 ) -> Copied {
     let (node, mut copied) =
         (replicas.node(), Copied { ends: Vec::with_capacity(data.len()), ..Copied::default() });
-    let (now_ms, mut refusals, mut data) = (node.world().wall_ms(), Vec::new(), data.into_iter());
+    let (now_ms, mut refusals, mut data) =
+        (node.agreed_ms(node.world().wall_ms()), Vec::new(), data.into_iter());
     let place = |at: FetchPosition| (at.leader, at.leader_epoch, at.offset, at.shared_end);
     while data.len() > 0 {
         // Making room for the new producers of a mirrored partition needs all replicas, so it interrupts this change.

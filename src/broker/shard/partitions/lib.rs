@@ -134,6 +134,7 @@ impl Partitions {
         let (node, reader) = (self.node.clone(), Rc::downgrade(&self.reader));
         self.storage().start(&owner, &(Rc::new(repair::OtherCopies { node, reader }) as _));
         self.node.world().spawn(self.clone().tick_task());
+        self.node.world().spawn(self.replicas.clone().lease_task());
         self.node.world().spawn(self.shortage.clone().leave_task());
     }
 

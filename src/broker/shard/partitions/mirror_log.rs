@@ -126,7 +126,7 @@ impl MirrorLog for MirrorLogs {
 
     fn append(&self, key: TopicPartition, batches: &[Batch]) {
         let node = self.replicas.node();
-        let now_ms = node.world().wall_ms();
+        let now_ms = node.agreed_now().wall_ms;
         self.producers.watch(key, || {
             self.replicas.change_in_task(|table, pending| {
                 let partition = table.get_mut(key).expect("the caller has found the log");

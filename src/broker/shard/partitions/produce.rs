@@ -88,6 +88,8 @@ impl Appends {
         } else {
             op
         };
+        let deadline_ms = now_ms.saturating_add(i64::from(op.timeout_ms.max(0)));
+        let now_ms = self.replicas.node().agreed_ms(now_ms);
         let event = ReplicaEvent::Produce {
             reply_to: to,
             origin,
@@ -96,7 +98,7 @@ impl Appends {
             bytes: op.batch.len(),
             contents: op.contents,
             now_ms,
-            deadline_ms: now_ms.saturating_add(i64::from(op.timeout_ms.max(0))),
+            deadline_ms,
         };
         if let Some(append) = partition.offer(event, &op.batch, pending) {
             let copied = self.replicas.appender(key).append(&op.batch, &op.meta, append, now_ms);
@@ -180,6 +182,7 @@ impl Appends {
                 Ok(Some(rejected(ErrorCode::None)))
             };
         }
+        let now_ms = self.replicas.node().agreed_ms(now_ms);
         let batch = marker.build(producer_id, producer_epoch, now_ms);
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };

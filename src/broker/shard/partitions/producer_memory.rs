@@ -103,7 +103,8 @@ impl ProducerMemory {
         if !self.is_short() {
             return false;
         }
-        let (now_ms, mut has_expired) = (replicas.node().world().wall_ms(), false);
+        let node = replicas.node();
+        let (now_ms, mut has_expired) = (node.clock().outlasted_ms(node.now(), RETRY_MS), false);
         let keys = replicas.totals().with_idle_producers(now_ms.saturating_sub(RETRY_MS));
         for key in keys {
             if let Some(mut partition) =

@@ -38,6 +38,7 @@ pub fn new_storage(node: &NodeContext, dirs: &[DataDir]) -> ShardStorage {
         cleaner_map_bytes: broker.memory.compaction_bytes,
         cleaner_bytes_per_second: broker.log.cleaner_bytes_per_second,
         scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
+        clock: node.clock().clone(),
         work_memory: node.pool(PoolKind::Work).clone(),
     };
     ShardStorage::new(node.world(), &conf, node.metrics(), dirs)

@@ -24,6 +24,8 @@ pub type CallOutcome = Result<Option<PartitionReply>, ErrorCode>;
 pub struct PendingEffects {
     /// The effects of the current step, which `end_step` moves to the other fields.
     step: ReplicaEffects,
+    /// Whether the broker holds its lease, if a step has asked.
+    holds_lease: Option<bool>,
     replies: Vec<(Caller, Vec<Reply>)>,
     woken_consumers: SortedSet<WaitingFetch>,
     /// The sessions of followers, each with the partitions that have woken it.
@@ -55,6 +57,11 @@ impl PendingEffects {
     /// The buffer for the effects of a step. `end_step` must follow.
     pub(crate) fn step(&mut self) -> &mut ReplicaEffects {
         &mut self.step
+    }
+
+    /// Like `step`, and what the steps so far know of the lease.
+    pub(crate) fn step_with_lease(&mut self) -> (&mut ReplicaEffects, &mut Option<bool>) {
+        (&mut self.step, &mut self.holds_lease)
     }
 
     pub(crate) fn have_replicas_changed(&self) -> bool {

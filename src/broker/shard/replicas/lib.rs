@@ -17,6 +17,7 @@ mod comparison;
 pub mod effects;
 mod flushes;
 pub mod losses;
+mod lease;
 mod partition;
 pub mod remote;
 mod replicas;

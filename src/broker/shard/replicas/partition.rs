@@ -3,6 +3,7 @@
 use super::busy_topics::TopicMeter;
 use super::effects::PendingEffects;
 use super::flushes::UncommittedFlushes;
+use super::lease::ShardLease;
 use super::tier::{TierConf, TierState};
 use super::totals::{Summary, Totals};
 use super::tracked::{ActiveList, TrackedReplica};
@@ -40,6 +41,8 @@ pub struct Partition {
     topic: Str,
     /// The state machine, which makes the decisions.
     replica: TrackedReplica,
+    /// `None` on a lone broker.
+    lease: Option<Rc<ShardLease>>,
     /// What the shard's totals count for this replica.
     summary: Summary,
     log: LogStatus,
@@ -89,6 +92,7 @@ impl Partition {
         Partition {
             key,
             replica: TrackedReplica::new(replica),
+            lease: None,
             summary: Summary::default(),
             log,
             end_offset_history: EndOffsetHistory::default(),
@@ -171,22 +175,44 @@ impl Partition {
         self.replica.log().last_stable_offset().min(unflushed.unwrap_or(Offset::MAX))
     }
 
+    pub(crate) fn require_lease(&mut self, lease: Rc<ShardLease>) {
+        self.replica.change().require_lease();
+        self.lease = Some(lease);
+    }
+
+    /// Feeds an event to the state machine, which may then acknowledge records under the broker's lease.
+    #[inline]
+    fn advance(
+        &mut self,
+        event: ReplicaEvent,
+        (effects, holds_lease): (&mut ReplicaEffects, &mut Option<bool>),
+    ) {
+        self.replica.step(event, effects);
+        if self
+            .lease
+            .as_ref()
+            .is_some_and(|it| self.replica.awaits_lease() && it.admits(self.key, holds_lease))
+        {
+            self.replica.change().acknowledge_under_lease(effects);
+        }
+    }
+
     /// Feeds an event to the state machine, and collects the effects.
     pub fn step(&mut self, event: ReplicaEvent, pending: &mut PendingEffects) {
-        self.replica.step(event, pending.step());
+        self.advance(event, pending.step_with_lease());
         self.collect(pending, |_| Waited::default());
     }
 
     /// Like `step`, but returns the effects. They are lost unless the caller handles them.
     pub fn step_alone(&mut self, event: ReplicaEvent) -> ReplicaEffects {
         let mut effects = ReplicaEffects::default();
-        self.replica.step(event, &mut effects);
+        self.advance(event, (&mut effects, &mut None));
         effects
     }
 
     /// Like `step`, for the fetch of a follower. The replies that it releases have waited for that follower.
     pub fn step_for_follower(&mut self, event: ReplicaEvent, pending: &mut PendingEffects) {
-        self.replica.step(event, pending.step());
+        self.advance(event, pending.step_with_lease());
         self.collect(pending, |offset| Waited { flush: self.flushes.of(offset), for_followers: true });
     }
 
@@ -197,8 +223,8 @@ impl Partition {
         batch: &Bytes,
         pending: &mut PendingEffects,
     ) -> Option<Append> {
+        self.advance(event, pending.step_with_lease());
         let effects = pending.step();
-        self.replica.step(event, effects);
         for invalid_records in effects.replies.iter_mut().filter_map(|(_, it)| it.invalid_records.as_mut()) {
             invalid_records.batch = Some(batch.clone());
         }
@@ -209,7 +235,7 @@ impl Partition {
 
     /// Tells the state machine that a flush has made the log durable below `end`.
     pub fn flushed(&mut self, end: Offset, times: FlushTimes, pending: &mut PendingEffects) {
-        self.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, pending.step());
+        self.advance(ReplicaEvent::Durable { upto: DurableEnd(end) }, pending.step_with_lease());
         self.collect(pending, |_| Waited { flush: Some(times), for_followers: false });
         if self.replica.is_serving() {
             self.flushes.record(end, times, self.replica.log().high_watermark());
@@ -218,11 +244,12 @@ impl Partition {
 
     pub(crate) fn tick(
         &mut self,
-        now: Now,
+        (now, confirmed_ms): (Now, i64),
         waited_ms: &SortedMap<NodeId, i64>,
         pending: &mut PendingEffects,
     ) {
         self.replica.change().credit_waiting(waited_ms);
+        self.forget_idle_producers(confirmed_ms, self.replica.log().rules().producer_expiry_ms);
         self.step(ReplicaEvent::Tick { now_ms: now.wall_ms }, pending);
         self.end_offset_history.confirm(self.replica.quiet_until_ms());
         self.end_offset_history.observe(now.mono_ms, self.replica.log().high_watermark());

@@ -3,6 +3,7 @@
 
 use super::busy_topics::BusyTopics;
 use super::effects::PendingEffects;
+use super::lease::ShardLease;
 use super::partition::Partition;
 use super::ticker::Ticker;
 use super::totals::Totals;
@@ -30,6 +31,8 @@ pub struct Replicas {
     busy_topics: Rc<BusyTopics>,
     table: RefCell<Table>,
     ticker: RefCell<Ticker>,
+    /// `None` on a lone broker.
+    lease: Option<Rc<ShardLease>>,
     /// A buffer for the effects of a state machine, reused for every step.
     step_effects: Cell<ReplicaEffects>,
     /// A high watermark or a follower's log start offset has moved, or a replica has another role.
@@ -103,13 +106,14 @@ fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode
 
 impl Replicas {
     pub fn new(node: Rc<NodeContext>, storage: ShardStorage) -> Rc<Self> {
-        let (table, ticker, step_effects, changed, uncut) = Default::default();
+        let (table, step_effects, changed, uncut) = Default::default();
         Rc::new(Replicas {
+            ticker: RefCell::new(Ticker::new(node.clock().clone())),
+            lease: node.conf().cluster.has_peers().then(|| ShardLease::new(node.clone())),
             node,
             storage,
             busy_topics: Rc::default(),
             table,
-            ticker,
             step_effects,
             changed,
             uncut,
@@ -199,6 +203,7 @@ impl Replicas {
     }
 
     pub fn insert(&self, mut partition: Partition) {
+        self.lease.iter().for_each(|lease| partition.require_lease(lease.clone()));
         let mut ticker = self.ticker.borrow_mut();
         ticker.add(&mut partition);
         let mut table = self.table.borrow_mut();
@@ -248,6 +253,19 @@ impl Replicas {
     pub fn note_waiting(&self, follower: NodeId) {
         if self.node.view().read().broker(follower).is_some() {
             self.ticker.borrow_mut().note_waiting(follower, self.node.world().wall_ms());
+        }
+    }
+
+    /// Sends the acknowledgements that have waited for the broker's lease, until the shard ends.
+    pub async fn lease_task(self: Rc<Self>) {
+        let Some(lease) = &self.lease else { return };
+        loop {
+            let (keys, slice) = (lease.regained().await, TimeSlice::begin(self.node.world()));
+            for key in keys {
+                let now_ms = self.node.world().wall_ms();
+                self.change_in_task(|table, pending| table.step(key, ReplicaEvent::Tick { now_ms }, pending));
+                slice.yield_if_over(self.node.world()).await;
+            }
         }
     }
 

@@ -5,9 +5,11 @@ use super::effects::PendingEffects;
 use super::partition::Partition;
 use super::totals::{Summary, Totals};
 use super::tracked::ActiveList;
+use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::{NodeId, Now, PartitionMap, SortedMap, SortedSet, TopicPartition};
 use ringlog_wire::Str;
 use std::rc::Rc;
+use std::sync::Arc;
 
 pub(crate) type Partitions = PartitionMap<Partition>;
 
@@ -15,11 +17,16 @@ pub(crate) type Partitions = PartitionMap<Partition>;
 pub(crate) struct Ticker {
     active: Rc<ActiveList>,
     totals: Totals,
+    clock: Arc<ExpiryClock>,
     /// When a fetch of each follower last waited for records of this shard, by the wall clock.
     waited_ms: SortedMap<NodeId, i64>,
 }
 
 impl Ticker {
+    pub(crate) fn new(clock: Arc<ExpiryClock>) -> Self {
+        Ticker { clock, ..Ticker::default() }
+    }
+
     pub(crate) fn add(&self, partition: &mut Partition) {
         partition.set_quiet(&self.active);
         partition.activate();
@@ -35,7 +42,7 @@ impl Ticker {
 
     /// Begins a tick. Returns the number of replicas to visit.
     pub(crate) fn begin(&self, table: &mut Partitions, now: Now) -> usize {
-        for key in self.totals.with_expired_producers(now.wall_ms) {
+        for key in self.totals.with_expired_producers(self.clock.confirmed_ms(now)) {
             table.get_mut(&key).expect("the totals have only open replicas").activate();
         }
         self.active.begin_tick(now.mono_ms)
@@ -49,10 +56,10 @@ impl Ticker {
         now: Now,
         pending: &mut PendingEffects,
     ) -> Vec<TopicPartition> {
-        let mut followers = Vec::new();
+        let (mut followers, confirmed_ms) = (Vec::new(), self.clock.confirmed_ms(now));
         for key in (0..count).map_while(|_| self.active.pop()) {
             let Some(partition) = table.get_mut(&key).filter(|it| it.is_active()) else { continue };
-            partition.tick(now, &self.waited_ms, pending);
+            partition.tick((now, confirmed_ms), &self.waited_ms, pending);
             partition.set_summary(Summary::of(partition), &mut self.totals);
             partition.set_quiet(&self.active);
             if partition.stays_active(now.wall_ms) {

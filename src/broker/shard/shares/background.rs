@@ -196,7 +196,7 @@ impl Background {
             copies_record: settings.copies_record,
             is_compacted: conf.cleanup_compact,
             bytes_max: conf.max_message_bytes.min(conf.segment_bytes),
-            now_ms: self.site.node.world().wall_ms(),
+            now_ms: self.site.node.agreed_now().wall_ms,
         };
         let job = DeadLetterJob::new(format, dead.clone(), batches, from..next);
         let letters =

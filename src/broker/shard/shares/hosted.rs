@@ -174,7 +174,7 @@ impl Hosted {
         {
             self.end(NOT_LEADER, out);
         }
-        let now = self.site.node.now();
+        let now = self.site.node.agreed_now();
         if let (Some(machine), Some((_, bounds))) = (self.machine.borrow_mut().as_mut(), bounds) {
             self.tell_surroundings(machine);
             machine.set_log(bounds);

@@ -65,7 +65,7 @@ impl StateClient<'_> {
         let reset_to = if state.end == NOT_STARTED { self.first_offset().await? } else { state.end };
         let epochs = self.site.log.epochs(self.site.key, self.site.leader_epoch).ok_or(NOT_LEADER)?;
         let loaded =
-            SharePartition::load(self.site.node.now(), self.site.settings(), &state, reset_to, epochs);
+            SharePartition::load(self.site.node.agreed_now(), self.site.settings(), &state, reset_to, epochs);
         let (mut machine, lost) = loaded.map_err(|error| {
             if let Some(suppressed) = self.site.node.may_log("share state") {
                 let (group, partition) = (self.site.group.as_str(), self.site.node.name_of(self.site.key));
@@ -76,7 +76,7 @@ impl StateClient<'_> {
             (ErrorCode::UnknownServerError, "The stored state of the partition can't be decoded.")
         })?;
         // With `latest`, a successor that had to choose the start again would skip records.
-        if let Some(write) = machine.begin_write(self.site.node.now()) {
+        if let Some(write) = machine.begin_write(self.site.node.agreed_now()) {
             self.write(write).await?;
             machine.end_write(self.site.node.now().mono_ms);
         }
@@ -94,7 +94,7 @@ impl StateClient<'_> {
         let timestamp = match self.site.settings().reset {
             OffsetReset::Earliest => EARLIEST,
             OffsetReset::Latest => LATEST,
-            OffsetReset::ByDuration(ms) => (self.site.node.world().wall_ms() - ms).max(0),
+            OffsetReset::ByDuration(ms) => (self.site.node.agreed_now().wall_ms - ms).max(0),
         };
         // The end is asked for first. Otherwise a record that arrives after a fruitless search would be skipped.
         let end = self.list_offset(LATEST).await?;

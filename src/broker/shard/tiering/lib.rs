@@ -8,7 +8,7 @@
 //! | `downloads`, `reads`, `lookups` | the cache of blobs; reads by offset; searches by time |
 //! | `bootstrap` | replicas that begin at the end of the tier |
 //! | `audit` | indexes and compacted logs that the store has lost |
-//! | `witnesses` | the clocks, retention and versions of the other brokers |
+//! | `witnesses` | the default retention of the other brokers |
 //! | `erasure` | indexes that lead to deleted records |
 
 mod audit;

@@ -85,7 +85,6 @@ pub(super) struct Upload {
     /// The old manifest isn't used, because an audit has found damage.
     is_copy_lost: bool,
     cuts_first_block: bool,
-    allows_earlier_state: bool,
     expiry: Expiry,
 }
 
@@ -109,7 +108,7 @@ impl Upload {
         })?;
         let (log, conf) = (partition.replica().log(), partition.tier().conf.unwrap_or_default());
         let limits = witnesses.confirmed_limits(&downloads.node().view().read(), key, conf);
-        let expiry = Expiry { limits, now_ms: witnesses.confirmed_ms(downloads.node().now()) };
+        let expiry = Expiry { limits, now_ms: downloads.node().clock().confirmed_ms(downloads.node().now()) };
         let (is_compacted, mut head) = (log.rules().compacted, base.unwrap_or(TierHead::empty(0)));
         if head.manifest.is_none() {
             head = head.starting_at(log.log_start());
@@ -151,7 +150,6 @@ impl Upload {
             wants_rewrite,
             is_copy_lost,
             cuts_first_block,
-            allows_earlier_state: witnesses.allow_earlier_state(),
             expiry,
         })
     }
@@ -339,7 +337,7 @@ impl Upload {
 
     fn labelled(&self, block: &Block, bytes: Bytes, merges: i8, copy: LogCopy) -> NewEntry {
         let (own, end) =
-            (Label::of(block, &bytes, self.downloads.node().world().wall_ms()), block.offsets.end);
+            (Label::of(block, &bytes, self.downloads.node().agreed_now().wall_ms), block.offsets.end);
         let label = Label {
             entry: Entry { merges, ..own.entry },
             leader_epoch: self.epoch,
@@ -440,7 +438,7 @@ impl Upload {
         manifest.defaults = self.downloads.node().retention_defaults().map(|(_, value)| value).into();
         let prior = |it: &Partition| {
             manifest.index.entries().first()?;
-            let before = Some(&self.head).filter(|_| self.allows_earlier_state && !self.wants_rewrite);
+            let before = Some(&self.head).filter(|_| !self.wants_rewrite);
             Some((
                 manifest.next_state(before, new_bytes, it.producers(), it.epochs()),
                 it.epochs().epoch_at(end - 1),

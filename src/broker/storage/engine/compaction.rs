@@ -124,8 +124,8 @@ impl Compactor {
 
     /// Among the logs that are due for a short run, and for a long one, the log with the largest dirty share.
     fn dirtiest(&self) -> [Option<DueLog>; 2] {
-        let now_ms = self.engine.world.wall_ms();
-        let due = self.engine.logs.quiet().due(Queue::Compaction, now_ms);
+        let now = self.engine.now();
+        let due = self.engine.logs.quiet().due(Queue::Compaction, now.wall_ms);
         due.into_iter().for_each(|key| self.engine.logs.wake(key));
         let mut most = self.engine.logs.quiet().queue(Queue::Dirty).last().map_or(0, |it| it.0 as u32);
         let (mut found, uncompactable) = ([None; 2], self.engine.logs.uncompactable());
@@ -140,6 +140,7 @@ impl Compactor {
             }
             let stable =
                 self.engine.with_contents(key, |it| it.last_stable_offset().min(it.high_watermark()));
+            let now_ms = log.compaction_time_ms(&self.engine.conf.clock, now);
             let Some((plan, policy)) = stable.and_then(|stable| log.compaction_plan(stable, now_ms)) else {
                 return;
             };
@@ -222,13 +223,15 @@ impl CompactionRun {
             // Nothing could be cleaned. Another run is tried after the usual pause.
             return Err(CompactionError::Stopped);
         }
-        let now_ms = self.engine.world.wall_ms();
+        // Tombstones expire by the confirmed time, but their retention begins now.
+        let now = self.engine.now();
+        let now_ms = self.engine.conf.clock.confirmed_ms(now);
+        let kept_ms = self.policy.delete_retention_ms.saturating_add((now.wall_ms - now_ms).max(0));
         // If the map is full, the segments after its end would only be copied.
         let mut ends = sources.iter().map(|source| source.next);
         let upto =
             ends.find(|next| *next >= offset_map.end).map_or(self.plan.upto, |it| it.min(self.plan.upto));
-        let mut filter =
-            BatchFilter::new(offset_map, upto, last_batches, now_ms, self.policy.delete_retention_ms);
+        let mut filter = BatchFilter::new(offset_map, upto, last_batches, now_ms, kept_ms);
         let below: Vec<&CompactionSource> = sources.iter().filter(|source| source.next <= upto).collect();
         let mut rest = &below[..];
         while !rest.is_empty() {

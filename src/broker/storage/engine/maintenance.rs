@@ -3,7 +3,7 @@
 use super::owner::StorageEvent;
 use super::shared::Engine;
 use futures_lite::future::or;
-use ringlog_base::TopicPartition;
+use ringlog_base::{Now, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_log::plan::Queue;
 use std::rc::Rc;
@@ -31,9 +31,7 @@ impl Maintenance {
             self.engine.world.next_period(TICK).await;
             let before = std::mem::replace(&mut pieces, self.engine.journal.unwritten.pieces());
             self.tick_journal(TURNS_MIN + ((pieces - before) / PIECES_PER_TURN) as usize).await;
-            self.engine.request_overdue_checkpoints(
-                u64::try_from(self.engine.world.mono().as_millis()).unwrap_or(u64::MAX),
-            );
+            self.engine.request_overdue_checkpoints(self.engine.now().mono_ms);
         }
     }
 
@@ -63,9 +61,15 @@ impl Maintenance {
 }
 
 impl Engine {
+    /// The time, without an error that a majority of the nodes has shown.
+    pub(super) fn now(&self) -> Now {
+        let mono_ms = u64::try_from(self.world.mono().as_millis()).unwrap_or(u64::MAX);
+        Now { mono_ms, wall_ms: self.conf.clock.agreed_ms(self.world.wall_ms(), || mono_ms) }
+    }
+
     pub(super) async fn apply_all_retention(&self) {
         let mut keys = self.logs.active_keys();
-        keys.extend(self.logs.quiet().due(Queue::Retention, self.world.wall_ms()));
+        keys.extend(self.logs.quiet().due(Queue::Retention, self.now().wall_ms));
         let slice = TimeSlice::begin(&self.world);
         for key in keys {
             self.apply_retention(key);
@@ -74,12 +78,17 @@ impl Engine {
     }
 
     fn apply_retention(&self, key: TopicPartition) {
-        let now_ms = self.world.wall_ms();
+        let now = self.now();
+        let Some(expiry_ms) = self.logs.get(key).map(|log| log.retention_time_ms(&self.conf.clock, now))
+        else {
+            return;
+        };
         let Some(end) = self.with_contents(key, |it| it.deletable_end()) else { return };
-        if self.logs.get(key).is_none_or(|log| log.count_deletable(now_ms, end) == 0) {
+        if self.logs.get(key).is_none_or(|log| log.count_deletable(expiry_ms, end) == 0) {
             return;
         }
-        let start = self.logs.get_mut(key).and_then(|mut log| log.apply_retention(now_ms, end));
+        let start =
+            self.logs.get_mut(key).and_then(|mut log| log.apply_retention(now.wall_ms, expiry_ms, end));
         if let Some(start) = start {
             self.report(StorageEvent::StartMoved { log: key, start });
             self.request_checkpoint(key);

@@ -94,6 +94,7 @@ pub struct StorageConf {
     /// Maximum appended bytes that may wait to be written (`AppendRoom`).
     pub append_bytes: usize,
     pub retention_check_interval: Duration,
+    pub clock: Arc<ringlog_base::expiry::ExpiryClock>,
     pub cleaner_backoff: Duration,
     pub cleaner_map_bytes: usize,
     pub cleaner_bytes_per_second: u64,
@@ -124,6 +125,7 @@ impl StorageConf {
             tail_cache_bytes: 64 << 20,
             append_bytes: 32 << 20,
             retention_check_interval: Duration::from_secs(300),
+            clock: Arc::default(),
             cleaner_backoff: Duration::from_secs(15),
             cleaner_map_bytes: 1 << 20,
             cleaner_bytes_per_second: u64::MAX,

@@ -2,7 +2,8 @@
 
 use super::PartitionLog;
 use crate::status::Work;
-use ringlog_base::Offset;
+use ringlog_base::expiry::ExpiryClock;
+use ringlog_base::{Now, Offset};
 use ringlog_log::damage::loss_file_name;
 use ringlog_log::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 
@@ -64,6 +65,32 @@ impl PartitionLog {
         self.segments.get(index + 1).map_or(self.appended_ms, |next| next.opened_ms)
     }
 
+    /// The time that `retention.ms` is compared with.
+    pub(crate) fn retention_time_ms(&self, clock: &ExpiryClock, now: Now) -> i64 {
+        self.time_for_age_ms(self.conf.retention_ms.unwrap_or(i64::MAX), clock, now)
+    }
+
+    /// The time that the compaction lags are compared with.
+    pub(crate) fn compaction_time_ms(&self, clock: &ExpiryClock, now: Now) -> i64 {
+        self.time_for_age_ms(self.conf.compaction.map_or(0, |policy| policy.min_lag_ms), clock, now)
+    }
+
+    /// The time by which segments have an age. Beyond the confirmed time, only segments that have been on the disk for that
+    /// long count as old. So a wrong clock takes nothing early, and an unconfirmed downtime doesn't fill the disk.
+    fn time_for_age_ms(&self, age_ms: i64, clock: &ExpiryClock, now: Now) -> i64 {
+        let (confirmed_ms, outlasted_ms) = (clock.confirmed_ms(now), clock.outlasted_ms(now, age_ms));
+        if outlasted_ms <= confirmed_ms || age_ms == 0 {
+            return outlasted_ms;
+        }
+        let is_young = |index: &usize| {
+            !self.segments[*index].is_empty()
+                && outlasted_ms.saturating_sub(self.last_append_ms(*index)) < age_ms
+        };
+        let young = (0..self.segments.len()).filter(is_young);
+        let ends = young.map(|index| self.newest_ms(index).saturating_add(age_ms - 1));
+        ends.fold(outlasted_ms, i64::min).max(confirmed_ms)
+    }
+
     pub(crate) fn count_deletable(&self, now_ms: i64, high_watermark: Offset) -> usize {
         let mut segments: Vec<_> = self.segments_after(Offset::MIN).map(|(_, segment)| segment).collect();
         // A future timestamp would block local retention for its segment and all later segments (KAFKA-20609).
@@ -93,11 +120,16 @@ impl PartitionLog {
 
     /// Removes segments from the log, and returns the new log start offset; `None` if no segment is removed. The files
     /// are deleted after the next checkpoint. If the active segment is removed too, an empty segment replaces it.
-    pub(crate) fn apply_retention(&mut self, now_ms: i64, high_watermark: Offset) -> Option<Offset> {
+    pub(crate) fn apply_retention(
+        &mut self,
+        now_ms: i64,
+        expiry_ms: i64,
+        high_watermark: Offset,
+    ) -> Option<Offset> {
         if self.status.has(Work::Replacement) || self.is_truncating() {
             return None;
         }
-        let count = self.count_deletable(now_ms, high_watermark);
+        let count = self.count_deletable(expiry_ms, high_watermark);
         if count == 0 {
             return None;
         }

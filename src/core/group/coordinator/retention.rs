@@ -65,7 +65,7 @@ impl GroupCoordinator {
     fn expire_offsets(&mut self, id: &Str, now: Now) {
         let Some(group) = self.groups.get(id) else { return };
         let Some(base) = group.expiry_base() else { return };
-        let retention = self.settings.offsets_retention_ms;
+        let (retention, now_ms) = (self.settings.offsets_retention_ms, self.settings.clock.confirmed_ms(now));
         let mut expired = Vec::new();
         for (topic, partitions) in self.offsets.topics(id) {
             if group.is_subscribed(&topic) || self.settings.is_replay_position(id, &topic) {
@@ -75,8 +75,8 @@ impl GroupCoordinator {
                 // An offset that a tool commits for an empty group is kept for the retention time from that commit on.
                 let since = base.map_or(committed.commit_ms, |base| base.max(committed.commit_ms));
                 let due = match committed.expire_ms {
-                    Some(at_ms) => now.wall_ms >= at_ms,
-                    None => now.wall_ms.saturating_sub(since) >= retention,
+                    Some(at_ms) => now_ms >= at_ms,
+                    None => now_ms.saturating_sub(since) >= retention,
                 };
                 if due && !self.offsets.pending.has(id, &topic, index) {
                     expired.push((topic.clone(), index));

@@ -122,7 +122,9 @@ impl GroupCoordinator {
         let mut records = Vec::new();
         let abandoned_ms = group.abandoned_ms(now.wall_ms, is_paused || follows, &mut records);
         self.output.records.extend(converted(records));
-        if abandoned_ms.is_some_and(|ms| ms >= self.settings.offsets_retention_ms) && !group.has_position() {
+        let unconfirmed_ms = now.wall_ms - self.settings.clock.confirmed_ms(now);
+        let is_old = |ms: i64| ms.saturating_sub(unconfirmed_ms) >= self.settings.offsets_retention_ms;
+        if abandoned_ms.is_some_and(is_old) && !group.has_position() {
             self.delete_share_states(id, &|_, _| true);
             self.delete_group(id);
             self.output.expired.push(id.clone());
@@ -133,7 +135,7 @@ impl GroupCoordinator {
     /// been unused for `offsets.retention.minutes` are left out, so that their leaders drop them.
     pub fn share_refreshes(&mut self, now: Now) -> Vec<Call<ShareRequest>> {
         let pool = self.ledger.pool();
-        let is_short = pool.used() > pool.limit() / 2;
+        let (is_short, now_ms) = (pool.used() > pool.limit() / 2, self.settings.clock.confirmed_ms(now));
         let ids = self
             .groups
             .iter()
@@ -142,7 +144,7 @@ impl GroupCoordinator {
         for id in ids.collect::<Vec<_>>() {
             let Some(group) = self.groups.share(&id) else { continue };
             if is_short {
-                group.rest_if_unused_since(now.wall_ms.saturating_sub(self.settings.offsets_retention_ms));
+                group.rest_if_unused_since(now_ms.saturating_sub(self.settings.offsets_retention_ms));
             }
             if !group.is_resting() {
                 calls.extend(group.summaries().map(|state| state.refresh(&id, 0)));

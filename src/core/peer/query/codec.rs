@@ -214,6 +214,7 @@ enums! {
         28 RestlessGroup { group, rebalances, client, reason, caused },
         29 LongRebalance { group, for_ms },
         30 Clock { wall_ms, jump_ms, jump_ago_ms },
+        81 ExpiryDelayed { by_ms },
         31 Version(version),
         32 JournalSpace { dead_bytes, spare_bytes },
         40 CertificateLifetime { listener, seconds },

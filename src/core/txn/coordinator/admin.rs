@@ -90,7 +90,8 @@ impl TxnCoordinator {
 
     /// Removes transactional IDs that have not been used for `id_expiration_ms`.
     pub(super) fn expire(&mut self, now: Now) {
-        let is_old = |txn: &Txn| now.wall_ms.saturating_sub(txn.updated_ms) >= self.settings.id_expiration_ms;
+        let now_ms = self.settings.clock.confirmed_ms(now);
+        let is_old = |txn: &Txn| now_ms.saturating_sub(txn.updated_ms) >= self.settings.id_expiration_ms;
         let old = self.txns.all_idle().filter(|(_, txn, _)| is_old(txn)).map(|(id, ..)| id.into()).collect();
         self.forget(old);
         self.timers.set(Timer::Expiration, now.mono_ms + self.settings.expiration_check_ms);
@@ -102,8 +103,9 @@ impl TxnCoordinator {
         if now.mono_ms < self.next_search_ms {
             return 0;
         }
+        let now_ms = self.settings.clock.outlasted_ms(now, LOADED_IDLE_MS_MIN.max(OWN_IDLE_MS_MIN));
         let may_go = |(_, txn, owner): &(&str, Txn, Owner)| {
-            let idle_ms = now.wall_ms.saturating_sub(txn.updated_ms);
+            let idle_ms = now_ms.saturating_sub(txn.updated_ms);
             owner.map_or(idle_ms >= LOADED_IDLE_MS_MIN, |owner| owner == user && idle_ms >= OWN_IDLE_MS_MIN)
         };
         let mut old: Vec<_> =

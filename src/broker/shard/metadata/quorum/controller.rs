@@ -366,7 +366,7 @@ impl MetadataQuorum {
         let (world, interval) = (self.node.world(), self.node.conf().delegation_tokens.check_interval);
         loop {
             world.sleep(interval).await;
-            let now_ms = world.wall_ms();
+            let now_ms = self.node.clock().confirmed_ms(self.node.now());
             let is_due = {
                 let state = self.state.borrow();
                 let mut tokens = state.cluster.delegation_tokens().values();

@@ -64,6 +64,22 @@ impl MetadataQuorum {
         None
     }
 
+    /// The active controller, as far as this node knows.
+    pub(crate) fn controller(&self) -> Option<NodeId> {
+        if self.is_active_controller() { Some(self.node.id()) } else { self.locator.other() }
+    }
+
+    /// Waits until all shards have applied what this active controller has decided so far. Returns false if it doesn't
+    /// answer as the active controller.
+    pub(crate) async fn catch_up_with(&self, controller: NodeId) -> bool {
+        if self.controller() != Some(controller) {
+            return false;
+        }
+        let Some(ProposeReply { index, .. }) = self.propose_once(Vec::new(), 0).await else { return false };
+        self.wait_until_applied(index).await;
+        true
+    }
+
     /// Executes commands on this node, and waits until their records are committed.
     async fn execute(&self, commands: Vec<Command>) -> Result<ProposeReply, NotController> {
         if !self.is_active_controller() {

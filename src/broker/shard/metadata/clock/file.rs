@@ -1,0 +1,96 @@
+//! The file `clock` in each data directory: the node's last verdict on its wall clock. By it, the next process tells how far
+//! the clock has moved in between. An old file only delays expiry, so a new one alone is flushed.
+//!
+//! The file has one block of big-endian 64-bit numbers, each followed by its bitwise complement: the wall-clock time, and
+//! then the size and the age of each unconfirmed jump, all in ms.
+
+use ringlog_base::expiry::{ClockJump, ClockVerdict};
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_io::IoError;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
+
+const FILE: &str = "clock";
+
+/// The stored verdict with the latest confirmed time, as if no time had passed since.
+pub(super) async fn read(node: &NodeContext, dirs: &EveryDir) -> Option<ClockVerdict> {
+    let mut blocks = Vec::new();
+    for dir in dirs.ready() {
+        let add = async {
+            if let Ok(file) = dir.files.open(&dir.path.join(FILE)).await {
+                blocks.extend(file.read(0, BLOCK_BYTES).await.ok().map(|block| block.to_vec()));
+            }
+        };
+        if dir.all.are_several() { _ = node.within(HANG_TIME, add).await } else { add.await }
+    }
+    let mono_ms = node.now().mono_ms.cast_signed();
+    let confirmed =
+        |it: &ClockVerdict| it.jumps.iter().fold(it.offset_ms, |ms, jump| ms.saturating_sub(jump.ms));
+    blocks.iter().filter_map(|block| decode(block, mono_ms)).max_by_key(confirmed)
+}
+
+pub(super) async fn write(dirs: &EveryDir, verdict: &ClockVerdict, mono_ms: i64) -> Result<(), IoError> {
+    dirs.write(&|dir| Some(Box::pin(write_file(dir.clone(), encode(verdict, mono_ms))))).await
+}
+
+async fn write_file(dir: DataDir, bytes: Vec<u8>) -> Result<(), IoError> {
+    let (files, path) = (&dir.files, dir.path.join(FILE));
+    let (file, is_new) = match files.open(&path).await {
+        Err(IoError::NotFound(_)) => (files.create(&path).await?, true),
+        opened => (opened?, false),
+    };
+    let mut block = files.alloc(BLOCK_BYTES);
+    block.bytes_mut().fill(0);
+    block.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
+    file.write(0, &block.seal(BLOCK_BYTES)).await?;
+    if is_new {
+        file.sync().await?;
+        files.sync_dir(&dir.path).await?;
+    }
+    Ok(())
+}
+
+fn encode(verdict: &ClockVerdict, mono_ms: i64) -> Vec<u8> {
+    let jumps = verdict.jumps.iter().flat_map(|jump| [jump.ms, mono_ms.saturating_sub(jump.at_ms)]);
+    let numbers = [verdict.offset_ms.saturating_add(mono_ms)].into_iter().chain(jumps);
+    numbers.flat_map(|number| [number, !number]).flat_map(i64::to_be_bytes).collect()
+}
+
+fn decode(block: &[u8], mono_ms: i64) -> Option<ClockVerdict> {
+    let words: Vec<i64> = block.as_chunks().0.iter().map(|word| i64::from_be_bytes(*word)).collect();
+    let pairs = words.as_chunks().0.iter().take_while(|pair| **pair != [0, 0]);
+    let numbers: Vec<i64> = pairs
+        .map(|&[number, complement]| (complement == !number && number >= 0).then_some(number))
+        .collect::<Option<_>>()?;
+    let (wall_ms, rest) = numbers.split_first()?;
+    let (jumps, []) = rest.as_chunks() else { return None };
+    let jumps = jumps.iter().map(|&[ms, age_ms]| ClockJump { ms, at_ms: mono_ms - age_ms });
+    let verdict =
+        ClockVerdict { offset_ms: wall_ms - mono_ms, jumps: jumps.collect(), right_offset_ms: None };
+    (verdict.jumps.len() <= ringlog_base::expiry::JUMPS_MAX).then_some(verdict)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verdict_keeps_its_ages_across_a_restart_and_a_damaged_one_is_ignored() {
+        let verdict = |offset_ms, at_ms| ClockVerdict {
+            offset_ms,
+            jumps: vec![ClockJump { ms: 2, at_ms }],
+            right_offset_ms: None,
+        };
+        let mut block = encode(&verdict(200, 47), 50);
+        let golden: Vec<u8> = [250, -251, 2, -3, 3, -4i64].into_iter().flat_map(i64::to_be_bytes).collect();
+        assert_eq!(block, golden);
+        block.resize(BLOCK_BYTES, 0);
+        assert_eq!(decode(&block, 1), Some(verdict(249, -2)));
+        for bit in 0..8 * golden.len() {
+            let mut damaged = block.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&damaged, 1), None);
+        }
+        assert_eq!(decode(&[0; BLOCK_BYTES], 1), None);
+    }
+}

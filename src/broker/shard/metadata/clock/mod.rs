@@ -1,0 +1,7 @@
+//! Keeps the node's `ExpiryClock` up to date (`docs/adr/0076-second-clock.md`).
+
+mod file;
+mod judge;
+mod keeper;
+
+pub(super) use keeper::ClockKeeper;
