@@ -16,7 +16,7 @@ use ringlog_io::World;
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use ringlog_metrics::dirs::LogDirs;
 use ringlog_metrics::{ShardMetrics, ShardTables};
-use ringlog_shard::{DirSetup, ReplicaFacts, Shard, ShardMessage, ShardSetup};
+use ringlog_shard::{DirSetup, ReplicaFacts, Shard, ShardMessage, ShardSetup, SharedTime};
 use ringlog_storage::SharedDisk;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::PathBuf;
@@ -254,7 +254,9 @@ impl SimNode {
             self.conf.memory.new_pools(),
             mounted.used.iter().map(|_| SharedDisk::new(self.shards.get())).collect(),
         );
-        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, (pools.clone(), &mounted, &loads))).collect()
+        let time = SharedTime::default();
+        let shared = || (pools.clone(), time.clone(), &mounted, &loads[..]);
+        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, shared())).collect()
     }
 
     fn shard(
@@ -262,7 +264,7 @@ impl SimNode {
         world: World,
         mesh: SimMesh<ShardMessage>,
         clean_epoch: Option<BrokerEpoch>,
-        (pools, mounted, loads): (Pools, &Mounted, &[SharedDisk]),
+        (pools, time, mounted, loads): (Pools, SharedTime, &Mounted, &[SharedDisk]),
     ) -> Shard {
         let tables = ShardTables::default();
         let dir = |((volume, is_new), load): (&(Rc<Volume>, bool), &SharedDisk)| DirSetup {
@@ -291,6 +293,7 @@ impl SimNode {
             objects: self.bucket.get().map(|it| Box::new(it.clone()) as _),
             clean_epoch,
             pools,
+            time,
             tables,
         })
     }
@@ -417,6 +420,11 @@ impl SimNode {
     /// Lets the process stand still.
     pub fn pause(&self, time: Duration) {
         self.exec.pause(self.process.get(), time);
+    }
+
+    /// Sets the wall clock of the machine ahead of the right time, or behind it.
+    pub fn set_clock_error(&self, ms: i64) {
+        self.exec.set_clock_error(self.host.0, ms);
     }
 
     /// Ends a disk fault.

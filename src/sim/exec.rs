@@ -66,6 +66,8 @@ struct Inner {
     timers: RefCell<SortedMap<(Duration, u64), Waker>>,
     /// Groups whose tasks don't run before the given time.
     paused: RefCell<SortedMap<u32, Duration>>,
+    /// By how much the wall clock of each host is ahead.
+    clock_errors_ms: RefCell<SortedMap<i32, i64>>,
     next: Cell<u64>,
     steps: Cell<u64>,
     saturated_since: Cell<Option<Duration>>,
@@ -99,6 +101,7 @@ impl Exec {
             woken,
             wake,
             timers: RefCell::default(),
+            clock_errors_ms: RefCell::default(),
             paused: RefCell::default(),
             next: Cell::new(0),
             steps: Cell::new(0),
@@ -170,6 +173,16 @@ impl Exec {
     /// Runs no task of a group for a while, as with SIGSTOP.
     pub fn pause(&self, group: TaskGroup, time: Duration) {
         self.0.paused.borrow_mut().insert(group.0, self.now() + time);
+    }
+
+    /// Sets the wall clock of a host ahead, or back.
+    pub fn set_clock_error(&self, host: i32, ms: i64) {
+        self.0.clock_errors_ms.borrow_mut().insert(host, ms);
+    }
+
+    #[must_use]
+    pub fn clock_error_ms(&self, host: i32) -> i64 {
+        self.0.clock_errors_ms.borrow().get(&host).copied().unwrap_or(0)
     }
 
     /// Ends all tasks of a group immediately.

@@ -51,7 +51,7 @@ impl Runtime for SimRuntime {
     }
 
     fn wall_ms(&self) -> i64 {
-        wall_ms(&self.exec)
+        wall_ms(&self.exec) + self.exec.clock_error_ms(self.host.0)
     }
 
     fn random(&self) -> u64 {

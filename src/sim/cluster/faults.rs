@@ -74,6 +74,20 @@ fn degrade(cluster: &Cluster, node: &SimNode, other: Host) {
     }
 }
 
+/// Lets the wall clock of one node jump, until fault injection ends. It is never behind by an hour, because the node would
+/// then reject the producers' timestamps until it has asked the other nodes.
+pub(super) async fn move_one_clock(cluster: Rc<Cluster>) {
+    const DAY_MS: i64 = 86_400_000;
+    let (exec, node) = (&cluster.exec, random_node(&cluster));
+    while !cluster.faults_over.get() {
+        let error_ms = [-1_800_000, 0, 30_000, 8 * DAY_MS, 4000 * DAY_MS][exec.below(5) as usize];
+        tracing::info!(at = ?exec.now(), node = node.id(), error_ms, "a clock jumps");
+        node.set_clock_error(error_ms);
+        exec.sleep(exec.micros(0, 4_000_000)).await;
+    }
+    node.set_clock_error(0);
+}
+
 /// Cuts network links, and repairs them some time later.
 pub(super) fn cut(cluster: &Rc<Cluster>, lines: Vec<(Host, Host)>) {
     tracing::info!(at = ?cluster.exec.now(), ?lines, "network links are cut");

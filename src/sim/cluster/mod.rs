@@ -7,6 +7,8 @@
 mod absent;
 mod caller;
 #[cfg(feature = "slow-tests")]
+mod clocks;
+#[cfg(feature = "slow-tests")]
 mod combined;
 mod consumer;
 mod faults;
@@ -34,6 +36,8 @@ mod new_broker;
 mod old_disk;
 #[cfg(feature = "slow-tests")]
 mod overload;
+#[cfg(feature = "slow-tests")]
+mod pauses;
 mod producer;
 mod reassignments;
 #[cfg(feature = "slow-tests")]
@@ -159,7 +163,9 @@ pub(crate) fn run(seed: u64, fault_plan: FaultPlan) -> ClusterRunResult {
     }
     let coordinators = if fault_plan == FaultPlan::VotersChange { 0 } else { drawn.coordinators };
     let layout = ClusterLayout { coordinators, fault_plan, ..drawn };
-    run_with_settings(&exec, layout, &settings(&exec), async |cluster| {
+    let mut common = settings(&exec);
+    common.set("log.retention.check.interval.ms", "1000", ValueSource::Flag("the run".to_owned()));
+    run_with_settings(&exec, layout, &common, async |cluster| {
         let acknowledged = cluster.clone().run_workload().await;
         ClusterRunResult {
             trace: exec.trace(),
@@ -271,6 +277,9 @@ impl Cluster {
             self.spawn(async move {
                 moves::move_at_random(&cluster.exec, &node, 300_000, || !cluster.faults_over.get()).await;
             });
+        }
+        if self.layout.fault_plan == FaultPlan::Usual && self.exec.chance(40) {
+            self.spawn(faults::move_one_clock(self.clone()));
         }
         if self.layout.fault_plan == FaultPlan::VotersChange {
             self.spawn(voters::change(self.clone()));
