@@ -61,6 +61,8 @@ pub struct ConfigLayers {
     listener_values: SortedMap<(String, &'static str), (String, ValueSource)>,
     problems: Vec<String>,
     hints: Vec<String>,
+    /// The folders that `find_own_stores` has found.
+    pub(super) own_stores: Vec<String>,
 }
 
 /// Omits the values, because some are secret.

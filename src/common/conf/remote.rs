@@ -1,6 +1,6 @@
 //! The broker's settings for tiered storage (`docs/tiered-storage.md`).
 
-use super::ConfigLayers;
+use super::{ConfigLayers, ValueSource};
 use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +39,11 @@ impl RemoteSettings {
         }
     }
 
+    #[must_use]
+    pub fn is_folder(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| url.starts_with("file:"))
+    }
+
     /// The longest wait before each step of an erasure: a compacted log's new copy, a sweep, and the pass over shared objects.
     /// The last quarter of `remote.erase.ms` is left for the work itself.
     #[must_use]
@@ -60,16 +65,57 @@ fn checked_url(url: &str) -> Result<String, &'static str> {
     }
 }
 
-/// The folder of a single broker. It must not depend on the order of several directories.
+fn folder_in(dir: &str) -> String {
+    format!("{dir}/remote")
+}
+
+/// The folder of a single broker: the one that exists, or else a new one that doesn't depend on the order of the directories.
 fn own_store(layers: &ConfigLayers) -> Option<String> {
     let (dirs, data_dir) = (layers.log_dirs(), std::path::Path::new(layers.value("data.dir").0));
-    let dir = dirs.iter().find(|dir| dirs.len() == 1 || data_dir == std::path::Path::new(dir))?;
-    Some(format!("file://{dir}/remote"))
+    let usual = dirs.iter().find(|dir| dirs.len() == 1 || data_dir == std::path::Path::new(dir));
+    let usual = usual.map(|dir| folder_in(dir));
+    let found = layers.own_stores.iter().find(|it| Some(*it) == usual.as_ref()).or(layers.own_stores.first());
+    Some(format!("file://{}", found.or(usual.as_ref())?))
+}
+
+impl ConfigLayers {
+    /// Lets a single broker keep its store when its directories change. `existing` returns those of some folders that exist.
+    pub fn find_own_stores(&mut self, existing: &dyn Fn(Vec<String>) -> Vec<String>) {
+        let (mut dirs, (data_dir, source)) = (self.log_dirs(), self.value("data.dir"));
+        dirs.extend((source != ValueSource::Default).then(|| data_dir.to_owned()));
+        dirs.dedup();
+        let may_have_one =
+            [RemoteSettings::URL, "coordinator.voters"].iter().all(|it| self.value(it).0.is_empty());
+        if may_have_one && dirs.len() > 1 {
+            self.own_stores = existing(dirs.iter().map(|dir| folder_in(dir)).collect());
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_single_broker_keeps_its_store_when_its_directories_change() {
+        let store = |data_dir: Option<&str>, log_dirs, existing: &[&str]| {
+            let (mut layers, source) = (ConfigLayers::default(), || ValueSource::Flag("--set".to_owned()));
+            layers.set("log.dirs", log_dirs, source());
+            data_dir.inspect(|dir| layers.set("data.dir", dir, source()));
+            layers.find_own_stores(&|all| all.into_iter().filter(|it| existing.contains(&&**it)).collect());
+            own_store(&layers)
+        };
+        for (data_dir, log_dirs, existing) in [
+            (None, "/b,/a", &["/a/remote"][..]),
+            (Some("/b"), "/a,/b", &["/a/remote"]),
+            (Some("/a"), "/b", &["/a/remote"]),
+            (Some("/a"), "/b,/a", &["/a/remote", "/b/remote"]),
+            (Some("/a"), "/b,/a", &[]),
+        ] {
+            assert_eq!(store(data_dir, log_dirs, existing).unwrap(), "file:///a/remote", "{log_dirs}");
+        }
+        assert_eq!(store(None, "/a,/b", &[]), None);
+    }
 
     #[test]
     fn a_url_names_a_place_and_has_no_secret() {

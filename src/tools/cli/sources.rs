@@ -6,9 +6,10 @@ use crate::args::ConfigFlags;
 use ringlog_commands::VARIABLES;
 use ringlog_commands::pages::DataDirFlags;
 use ringlog_conf::{ConfigLayers, OwnNetwork, ValueSource};
-use ringlog_rt::check_private;
+use ringlog_rt::{check_private, finish_within};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The container images set this variable. It brings their defaults, and the variables of Kafka's images.
 const IMAGE_VARIABLE: &str = "RINGLOG_IN_IMAGE";
@@ -98,7 +99,14 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
     if is_in_image() {
         layers.add_image_defaults();
     }
+    layers.find_own_stores(&existing_folders);
     layers
+}
+
+/// Leaves out the folders whose disk hangs.
+fn existing_folders(folders: Vec<String>) -> Vec<String> {
+    let looks = folders.into_iter().map(|folder| move || Path::new(&folder).is_dir().then_some(folder));
+    finish_within(Duration::from_secs(2), looks).into_iter().flatten().flatten().collect()
 }
 
 /// The data directory that a broker would use with these flags, and whether a flag or a variable names it.
