@@ -69,6 +69,8 @@ fn records_that_have_left_the_disk_are_read_and_restored() {
     let dir = new.0.join("data").display().to_string();
     assert!(store.run(&["restore", "--data-dir", &dir]).unwrap_err().contains("still runs"));
     old.broker.kill();
+    store.run(&["restore", "--rehearse", "--max-age", "1h"]).unwrap();
+    assert!(store.run(&["restore", "--rehearse", "--max-age", "0s"]).unwrap_err().contains("older than"));
     store.run(&["restore", "--take-over", "--data-dir", &dir]).unwrap();
     let new = store.start(new);
     let mut client = new.broker.client();
@@ -80,6 +82,28 @@ fn records_that_have_left_the_disk_are_read_and_restored() {
     store.run(&["store", "verify"]).unwrap();
     std::fs::remove_dir_all(store.0.0.join("data")).unwrap();
     assert!(store.run(&["store", "verify"]).unwrap_err().contains("t-0, the index: the store lacks"));
+}
+
+#[test]
+fn a_large_block_with_a_changed_byte_is_uploaded_again_before_its_segment_goes() {
+    let store = Store(TestDir::new("tiering-changed-store"));
+    let cluster = store.start(TestDir::new("tiering-changed"));
+    let value = format!("{}\n", "x".repeat(500_000));
+    cluster.expect("topic create t --partitions 1 --set remote.storage.enable=true", "");
+    cluster.expect("produce t", &value);
+    let (path, mut bytes) = wait_for("the block is uploaded", || {
+        let paths = std::fs::read_dir(store.0.0.join("data")).ok()?.flatten().map(|it| it.path());
+        let mut objects = paths.filter_map(|path| Some((std::fs::read(&path).ok()?, path)));
+        let (bytes, path) =
+            objects.find(|(it, path)| it.len() > value.len() && !path.to_string_lossy().contains('#'))?;
+        Some((path, bytes))
+    });
+    bytes[250_000] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+    cluster.expect("config alter --topic t --set local.retention.ms=1 --yes", "");
+    let mut client = cluster.broker.client();
+    wait_for("the disk is freed", || (client.list_offset("t", 0, EARLIEST_LOCAL).ok()?.1 == 1).then_some(()));
+    assert!(cluster.expect("consume t --from earliest --stop-at-end", "") == value);
 }
 
 #[cfg(not(feature = "cloud"))]

@@ -107,7 +107,7 @@ def any_one_object(store, broker, producers):
         with copy_of(store, "--exclude", name) as url:
             content = store.get(name)
             has_records = any(it[1] in content for topic in producers.topics for it in topic.records.values())
-            ringlog("restore", "--rehearse", *flags({"remote.storage.url": url}), fails=b"RINGBLK1" in content)
+            ringlog("restore", "--rehearse", "--max-age", "1h", *flags({"remote.storage.url": url}), fails=b"RINGBLK1" in content)
             said = check_restore(store, url, producers.topics)
             assert not has_records or name in said, said
     print(f"== a store without any one of its {len(names)} objects is restored")

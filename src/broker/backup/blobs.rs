@@ -93,7 +93,7 @@ pub async fn read_prior_state(
     let Some(earlier) = manifest.earlier_state else { return Ok(own) };
     let (mut replay, mut end) = (Replay::default(), earlier.end);
     replay.resume(read_sound(store, earlier.location, decode_prior_state).await?, &[], end);
-    let mut blocks = Blocks { from: end, ..Blocks::new(store, manifest.index.from(end)) };
+    let mut blocks = Blocks::starting_at(store, &manifest.index, end);
     while let entries @ [_, ..] = &blocks.next(&mut |_| ()).await?[..] {
         for (entry, block) in entries
             .iter()
@@ -155,6 +155,11 @@ impl<'a> Blocks<'a> {
         let mut stack: Vec<Entry> = roots.into_iter().copied().collect();
         stack.reverse();
         Blocks { store, stack, from: Offset::MIN }
+    }
+
+    /// Begins with the block that has an offset.
+    pub(crate) fn starting_at(store: &'a dyn ObjectStore, index: &'a Index, from: Offset) -> Self {
+        Blocks { from, ..Blocks::new(store, index.from(from)) }
     }
 
     pub(crate) fn is_done(&self) -> bool {

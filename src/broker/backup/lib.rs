@@ -3,7 +3,8 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `blobs` | reads blobs, and walks through an index |
+//! | `blobs`, `probe` | reads blobs, and walks through an index; whether blocks still exist |
+//! | `patient` | how a command waits for the store |
 //! | `place` | which cluster owns a place, and its snapshots |
 //! | `scan`, `rebuild` | what the objects hold; a new index from that |
 //! | `sweep`, `erase`, `aside` | deletes the objects that nothing leads to; erases deleted records in the others; what both must keep |
@@ -13,7 +14,9 @@
 mod aside;
 mod blobs;
 mod erase;
+mod patient;
 mod place;
+mod probe;
 pub mod rebuild;
 pub mod restore;
 mod scan;
@@ -22,7 +25,9 @@ mod verify;
 
 pub use blobs::{Blocks, check_blob, read_blob, read_prior_state, read_sound, read_span};
 pub use erase::Erasure;
+pub use patient::{PATIENCE, Patient};
 pub use place::{Place, Saved, read_snapshot};
+pub use probe::{Depth, probe};
 pub use scan::{Labels, scan};
 pub use sweep::{Effort, Sweep};
 pub use verify::{Verified, verify};

@@ -3,7 +3,7 @@
 //! Some stores ignore conditional writes. So a cluster writes a claim under a name of its own, and then lists all claims.
 //! Of two clusters that do so at the same time, at least one sees the other.
 
-use crate::blobs::retrying;
+use crate::blobs::{retrying, unless_lost};
 use bytes::Bytes;
 use ringlog_base::SortedSet;
 use ringlog_cluster::{Claim, TierStatus};
@@ -137,13 +137,32 @@ impl Place {
         Ok((all, damage))
     }
 
+    fn snapshot_names(&self) -> SortedSet<(u64, String)> {
+        let kept = self.kept.iter().map(|epoch| (*epoch, names::kept(*epoch)));
+        kept.chain(self.snapshots.iter().map(|epoch| (*epoch, names::snapshot(*epoch)))).collect()
+    }
+
+    /// The newest sound snapshot before an epoch that is wanted.
+    pub(crate) async fn find_before(
+        &self,
+        store: &dyn ObjectStore,
+        epoch: u64,
+        is_wanted: &dyn Fn(&Snapshot) -> bool,
+    ) -> Result<Option<Snapshot>, ObjectError> {
+        for (_, name) in self.snapshot_names().into_iter().rev().filter(|it| it.0 < epoch) {
+            let found = unless_lost(read_sealed(store, name, Snapshot::decode).await)?.filter(is_wanted);
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
     /// # Errors
     /// The store fails, or has no snapshot that can be read. The text is for the operator.
     pub async fn newest(&self, store: &dyn ObjectStore) -> Result<Saved, String> {
-        let mut all = SortedSet::from_iter(self.kept.iter().map(|epoch| (*epoch, names::kept(*epoch))));
-        all.extend(self.snapshots.iter().map(|epoch| (*epoch, names::snapshot(*epoch))));
         let mut damage = None;
-        for (epoch, name) in all.into_iter().rev() {
+        for (epoch, name) in self.snapshot_names().into_iter().rev() {
             match read_sealed(store, name, Snapshot::decode).await {
                 Err(error) if error.is_loss() => damage = damage.or(Some(error)),
                 outcome => return Ok(Saved { epoch, snapshot: outcome?, damage }),

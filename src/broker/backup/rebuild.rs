@@ -2,6 +2,7 @@
 //! do that. A restore also adds the blocks that are newer than its snapshot.
 
 use crate::blobs::{Blocks, REQUESTS_AT_ONCE, read_prior_state, read_sound, retrying, unless_lost};
+use crate::probe::{Depth, probe_block};
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition, join_all};
 use ringlog_cluster::{Location, ObjectId, TierHead};
@@ -17,6 +18,7 @@ use std::ops::Range;
 /// no marker, because each block lists its aborted transactions.
 const REPLAYED_BLOCKS: usize = 8;
 const PAGES_PER_OBJECT: usize = 1000;
+const ADDED_BATCHES_PER_BLOCK: usize = 4000;
 
 /// What can be read of a partition's index.
 #[derive(Default)]
@@ -70,6 +72,28 @@ impl Remains {
             self.blocks.remove(0);
         }
         Ok(self)
+    }
+
+    /// Leaves out the blocks with some offsets that the store has lost, and the entries of earlier gaps there.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn drop_lost(
+        &mut self,
+        store: &dyn ObjectStore,
+        offsets: Range<Offset>,
+        depth: Depth,
+    ) -> Result<(), ObjectError> {
+        for some in std::mem::take(&mut self.blocks).chunks(REQUESTS_AT_ONCE) {
+            let probes = some.iter().map(async |it| {
+                let is_concerned = it.start < offsets.end && offsets.start < it.summary.end;
+                if is_concerned { probe_block(store, it, depth).await } else { Ok(()) }
+            });
+            for (entry, outcome) in some.iter().zip(join_all(probes).await) {
+                self.blocks.extend(note_loss(&mut self.loss, outcome)?.map(|()| entry));
+            }
+        }
+        Ok(())
     }
 
     /// Whether the readable entries leave some of the head's offsets without a block.
@@ -244,7 +268,11 @@ impl ObjectWriter<'_> {
         Ok(location)
     }
 
-    async fn put_block(
+    /// Writes a block as an object of its own, with the label that `change` leaves.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn put_block(
         &self,
         (block, bytes): (Block, Bytes),
         copy: u64,
@@ -322,10 +350,12 @@ impl Rebuilt {
             });
         }
         let last_epoch = state.epochs.entries().iter().fold(self.head.last_epoch, |last, it| last.max(it.0));
-        let (start, end) = (self.end(), self.end().saturating_add_unsigned(added.len() as u64));
-        if start < end {
+        let mut end = self.end();
+        for some in added.chunks(ADDED_BATCHES_PER_BLOCK) {
+            let start = end;
+            end = start.saturating_add_unsigned(some.len() as u64);
             let block =
-                Block::new(self.key, start..end, &[], &at_offsets(added.into_iter(), start, last_epoch));
+                Block::new(self.key, start..end, &[], &at_offsets(some.iter().cloned(), start, last_epoch));
             manifest
                 .index
                 .insert(writer.put_block(block, copy, |it| it.tier = Some(self.head.start..start)).await?);

@@ -14,6 +14,7 @@ use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectStore};
 use ringlog_rt::RtWorld;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 
 /// What a build without the feature `cloud` tells its operator.
@@ -51,6 +52,12 @@ impl StoreClient {
         };
         ringlog_rt::spawn_helper("ringlog-store", run).map_err(failed)?;
         Ok(client)
+    }
+
+    /// A timer for a thread that runs no shard.
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + use<> {
+        let _runtime = self.runtime.enter();
+        tokio::time::sleep(time)
     }
 
     /// The store for the tasks of a shard or, with `None`, for a thread that runs no shard.

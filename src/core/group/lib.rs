@@ -26,6 +26,7 @@ mod pending;
 pub mod rebalance_history;
 mod reconcile;
 mod record;
+mod rewind;
 mod settings;
 mod streams;
 mod timers;
@@ -37,7 +38,8 @@ pub use coordinator::{
 pub use job::GroupJob;
 pub use losses::Losses;
 pub use partition::{OFFSETS_TOPIC, partition_of};
-pub use record::{GroupRecord, is_offset_key, lower_commit};
+pub use record::{GroupRecord, is_offset_key};
+pub use rewind::{Adjustment, Restored, Rewind};
 pub use ringlog_streams::Lookup;
 pub use settings::{
     Copies, CopyStage, GroupSettings, Leaders, LetterTopics, MigrationPolicy, Now, OwnSettings,

@@ -87,28 +87,6 @@ pub(super) fn offset_tombstone(group: &Str, topic: &Str, partition: i32) -> Grou
     GroupRecord { key: offset_key(group, topic, partition), value: None }
 }
 
-/// If a record commits an offset beyond `end_of` its topic and partition, returns the group, and a record that commits
-/// that end instead.
-///
-/// # Errors
-/// The record doesn't match its schema.
-pub fn lower_commit(
-    record: GroupRecord,
-    end_of: &dyn Fn(&str, i32) -> i64,
-) -> Result<Option<(Str, GroupRecord)>, DecodeError> {
-    let DecodedRecord::Offset { group, topic, partition, value: Some(value) } =
-        decode_record(record.key, record.value)?
-    else {
-        return Ok(None);
-    };
-    let end = end_of(&topic, partition);
-    Ok((value.offset > end).then(|| {
-        let lowered =
-            offset(&group, &topic, partition, &OffsetCommitValue { offset: end, leader_epoch: -1, ..value });
-        (group, lowered)
-    }))
-}
-
 fn group_key(group: &Str) -> Bytes {
     encode_versioned(GROUP, &GroupMetadataKey { group: group.clone() }, 0)
 }

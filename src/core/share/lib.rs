@@ -20,6 +20,7 @@ mod group;
 mod partition;
 mod records;
 pub mod replay;
+mod rewind;
 mod scan;
 mod session;
 mod split;
@@ -33,6 +34,7 @@ pub use partition::{
     Acquired, Acquisition, BatchSpan, Demand, LogBounds, LogEpochs, MemberKey, RecordState, SharePartition,
 };
 pub use records::{ShareRecord, StateRecord};
+pub use rewind::ShareRewind;
 pub use ringlog_conf::share::ShareSettings;
 pub use scan::{DELAY_MS_MAX, ScanJob, Scanned};
 pub use session::{SessionRequest, ShareSessions, session_home};

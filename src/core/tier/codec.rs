@@ -11,6 +11,12 @@ pub fn checksum(blob: &[u8]) -> u32 {
     crc32c::crc32c(blob)
 }
 
+/// The `checksum` of some bytes and a further piece.
+#[must_use]
+pub fn checksum_after(earlier: u32, piece: &[u8]) -> u32 {
+    crc32c::crc32c_append(earlier, piece)
+}
+
 pub(crate) fn encode(magic: &[u8; 8], write: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut w = Writer::new();
     w.raw(magic);

@@ -15,7 +15,7 @@
 //! | `retention` | which records expire |
 //! | `cache` | which blobs are downloaded and kept in memory |
 //! | `link` | how many transfers run at the same time, and how much a round uploads |
-//! | `restorable` | how recent a restore would be |
+//! | `restorable`, `positions` | how recent a restore would be; to which time it takes the groups back |
 //! | `garbage` | which objects can be deleted |
 
 mod block;
@@ -29,6 +29,7 @@ pub mod link;
 mod manifest;
 pub mod names;
 pub mod packing;
+mod positions;
 pub mod replay;
 mod restorable;
 mod retention;
@@ -38,12 +39,13 @@ mod takeover;
 
 pub use block::{Aborted, Block};
 pub use cache::{Blob, Cache, Lookup};
-pub use codec::checksum;
+pub use codec::{checksum, checksum_after};
 pub use garbage::LiveObjects;
 pub use index::{Entry, Index};
 pub use manifest::{
     EarlierState, LogCopy, Manifest, OpenTransaction, Rewrite, decode_prior_state, encode_prior_state,
 };
+pub use positions::{PositionHistory, result_times, skew_ms};
 pub use restorable::Restorable;
 pub use retention::{Retention, retention_limits};
 pub use snapshot::Snapshot;

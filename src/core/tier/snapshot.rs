@@ -12,7 +12,7 @@ pub struct Snapshot {
     pub written_ms: i64,
     /// A running cluster writes the next snapshot within about this time.
     pub interval: Duration,
-    /// The values of `DEFAULTS` in the configuration of the broker that has written the snapshot.
+    /// The values of `DEFAULTS` and `OFFSETS_RETENTION` in the configuration of the broker that has written the snapshot.
     pub defaults: Vec<(String, String)>,
     pub state: ClusterState,
 }
@@ -20,6 +20,15 @@ pub struct Snapshot {
 impl Snapshot {
     /// The broker's settings that decide which records are deleted. A new cluster with other values could delete its backup.
     pub const DEFAULTS: [&str; 3] = ["log.cleanup.policy", "log.retention.bytes", "log.retention.ms"];
+
+    /// Follows `DEFAULTS` in a snapshot. The new cluster can't take it over, because it isn't a dynamic setting.
+    pub const OFFSETS_RETENTION: &str = "offsets.retention.minutes";
+
+    #[must_use]
+    pub fn offsets_retention_ms(&self) -> Option<i64> {
+        let (_, minutes) = self.defaults.iter().find(|(name, _)| name == Self::OFFSETS_RETENTION)?;
+        minutes.trim().parse::<i64>().ok()?.checked_mul(60_000)
+    }
 
     #[must_use]
     pub fn encode(

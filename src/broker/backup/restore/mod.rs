@@ -1,8 +1,8 @@
 //! Makes a new cluster from a place in a store.
 //!
 //! A `Plan` says what would come back. `prepare` claims the place, and writes the first snapshot of a new generation. That
-//! snapshot has no open transaction, and no group's offset beyond the end of its partition. The new cluster then turns it
-//! into `commands`. All steps can be repeated, and none changes an object that exists.
+//! snapshot has no open transaction, and no position that is ahead of the restored records. The new cluster then turns
+//! it into `commands`. All steps can be repeated, and none changes an object that exists.
 
 mod groups;
 mod plan;
@@ -10,6 +10,7 @@ mod retention;
 
 pub use plan::{Options, Plan, Planned};
 pub use retention::Expiring;
+pub use ringlog_group::Adjustment;
 
 use crate::Place;
 use crate::blobs::{REQUESTS_AT_ONCE, retrying};
@@ -179,6 +180,7 @@ pub fn commands(
 ) -> Vec<Command> {
     let differing = defaults
         .iter()
+        .filter(|(name, _)| name != Snapshot::OFFSETS_RETENTION)
         .filter(|(name, value)| !is_configured(name, value) && !old.broker_configs().contains_key(name));
     let defaults = MetadataRecord::BrokerConfigs { configs: differing.cloned().collect() };
     let command = |record| {

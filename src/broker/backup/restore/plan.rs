@@ -1,6 +1,6 @@
 //! What a restore would bring back, and what it wouldn't. A plan only reads the store.
 
-use super::groups::lowered_commits;
+use super::groups::{adjust_groups, results_ms};
 use super::retention::{Expiring, keep_retention};
 use crate::Place;
 use crate::blobs::{REQUESTS_AT_ONCE, SMALL_REQUESTS_AT_ONCE};
@@ -10,7 +10,7 @@ use crate::scan::{Labels, block_positions, list_objects, read_contents, scan};
 use bytes::Bytes;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_cluster::{ClusterState, MetadataRecord, ObjectId, TierHead, sets_compaction};
-use ringlog_group::OFFSETS_TOPIC;
+use ringlog_group::Adjustment;
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::contents::Label;
 use ringlog_tier::cover::Reach;
@@ -32,13 +32,17 @@ pub struct Options {
     /// newer than the snapshot. `None` without a verification.
     pub suspects: Option<SortedSet<TopicPartition>>,
     pub now_ms: i64,
+    /// `offsets.retention.minutes` of the new cluster, if it is known.
+    pub offsets_retention_ms: Option<i64>,
 }
 
 /// One partition of a plan.
 pub struct Planned {
     pub(super) rebuilt: Rebuilt,
-    /// The commits that lower groups' offsets.
+    /// The batches that adjust groups' positions.
     pub(super) commits: Vec<Bytes>,
+    /// The groups that have their state in this partition, as far as its blocks name them.
+    pub groups: SortedSet<Str>,
     /// Why the index has to be rebuilt.
     pub index_loss: Option<ObjectError>,
     /// The offsets that the store lacks, each with the object that should have the first of them, if that is known.
@@ -77,8 +81,9 @@ pub struct Plan {
     /// The state has the settings, sizes and times of the restored cluster, but no new manifests yet.
     pub saved: Saved,
     pub partitions: SortedMap<TopicPartition, Planned>,
-    /// The groups that had read beyond what is restored.
-    pub lowered_groups: SortedSet<Str>,
+    /// The groups' positions are those from before this time, or at their partitions' starts if it is 0.
+    pub positions_ms: i64,
+    pub adjusted_groups: SortedSet<(Str, Adjustment)>,
     /// The topics that get a setting of their own, with its name and value, because the brokers' settings are gone.
     pub pinned: Vec<(Str, &'static str, i64)>,
     pub expiring: Vec<Expiring>,
@@ -140,19 +145,22 @@ impl Plan {
         for (key, labels) in &labels {
             partitions[key].left_out(labels).for_each(|object| _ = used.remove(&object));
         }
-        let lowered_groups = lower_groups(store, &saved, &mut partitions).await?;
         for (&partition, planned) in &partitions {
             let mut head = Box::new(planned.rebuilt.head);
             head.all.bytes = planned.blocks().map(|it| it.summary.bytes).sum();
             saved.snapshot.state.apply(&MetadataRecord::TierHead { partition, head });
         }
+        let positions_ms = results_ms(store, &place, &saved).await?;
+        let adjusted_groups =
+            adjust_groups(store, &saved.snapshot, &mut partitions, positions_ms, &options).await?;
         let (pinned, expiring) = keep_retention(&mut saved.snapshot, &partitions, &options);
         let generation =
             objects.last_key_value().map_or(0, |(id, _)| generation_of(id.epoch)).max(generation);
         Ok(Plan {
             saved,
             partitions,
-            lowered_groups,
+            positions_ms,
+            adjusted_groups,
             pinned,
             expiring,
             unknown_bytes,
@@ -171,23 +179,6 @@ impl Plan {
             .flat_map(|(key, it)| it.lost.iter().map(|(offsets, _)| (*key, offsets.clone())))
             .collect()
     }
-}
-
-async fn lower_groups(
-    store: &dyn ObjectStore,
-    saved: &Saved,
-    partitions: &mut SortedMap<TopicPartition, Planned>,
-) -> Result<SortedSet<Str>, ObjectError> {
-    let (snapshot, mut groups) = (&saved.snapshot, SortedSet::new());
-    let ends = partitions.iter().map(|(key, it)| (*key, it.offsets().end)).collect();
-    let topic = snapshot.state.topic(OFFSETS_TOPIC).map(|it| it.id);
-    for (_, planned) in partitions.iter_mut().filter(|(key, _)| Some(key.topic) == topic) {
-        for (group, commit) in lowered_commits(store, snapshot, &planned.rebuilt.cover.parts, &ends).await? {
-            groups.insert(group);
-            planned.commits.push(commit);
-        }
-    }
-    Ok(groups)
 }
 
 struct Survey<'a> {
@@ -264,6 +255,7 @@ impl Survey<'_> {
         rebuilt.head.complete_ms = head.complete_ms.max(rebuilt.cover.complete_ms);
         Ok(Planned {
             commits: Vec::new(),
+            groups: SortedSet::new(),
             lost: lost
                 .into_iter()
                 .map(|it| (it.clone(), object_of(it.start).map(|it| it.location.object)))

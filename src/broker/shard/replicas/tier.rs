@@ -26,6 +26,10 @@ pub struct TierState {
     /// Must change in the same step as the log's settings, or the local retention would delete what isn't uploaded.
     pub conf: Option<TierConf>,
     head: Option<Box<TierHead>>,
+    /// The replica has found its records below this offset in the store, when they were due for deletion.
+    found_end: Offset,
+    /// A restore may need the replaced values from this offset on, because they are groups' positions.
+    pub history_start: Offset,
     /// The leader uploads its compacted log anew.
     pub is_rewriting: bool,
     /// The leader epoch in which an audit has found the store's copy of the compacted log damaged, until an upload replaces it.
@@ -50,10 +54,14 @@ impl TierState {
         self.head.as_deref()
     }
 
+    pub fn note_found(&mut self, end: Offset) {
+        self.found_end = self.head().map_or(0, |head| end.min(head.end()));
+    }
+
     /// Retention deletes only records below this offset: those that a restore would find, and those that were deleted.
     pub fn deletable_end(&self) -> Offset {
         match self.head() {
-            Some(head) => head.restorable_end.max(head.start),
+            Some(head) => head.restorable_end.min(self.found_end).max(head.start),
             None if self.conf.is_some() => 0,
             None => Offset::MAX,
         }
@@ -62,7 +70,7 @@ impl TierState {
     /// Compaction works only below this offset, so that the store gets every tombstone of a value that it has.
     pub fn compactable_end(&self, local_start: Offset) -> Offset {
         self.head().map_or(Offset::MAX, |head| {
-            if self.is_rewriting || head.start < local_start { 0 } else { head.end() }
+            if self.is_rewriting || head.start < local_start { 0 } else { head.end().min(self.history_start) }
         })
     }
 }
@@ -75,6 +83,8 @@ pub fn follow_head(replicas: &Replicas, partition: &mut Partition, pending: &mut
         return;
     }
     let before = std::mem::replace(&mut partition.tier_mut().head, head.map(Box::new));
+    let found_end = partition.tier().found_end;
+    partition.tier_mut().note_found(found_end);
     let offsets = head.map(|it| it.start..it.end());
     // A step makes the replica active, and the head of a quiet partition gets a new time in each interval.
     if offsets != before.map(|it| it.start..it.end()) {

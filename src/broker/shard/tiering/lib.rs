@@ -7,13 +7,17 @@
 //! | `uploads`, `round`, `upload` | which partitions go up when; their objects and their commit; the blobs of one partition |
 //! | `downloads`, `reads`, `lookups` | the cache of blobs; reads by offset; searches by time |
 //! | `bootstrap` | replicas that begin at the end of the tier |
-//! | `audit` | indexes and compacted logs that the store has lost |
+//! | `blocks` | reads a block from the leader's log |
+//! | `deletions` | what the store allows a replica to delete and to compact |
+//! | `audit` | indexes and blocks that the store has lost |
 //! | `witnesses` | the default retention of the other brokers |
 //! | `erasure` | indexes that lead to deleted records |
 
 mod audit;
 mod backup;
+mod blocks;
 mod bootstrap;
+mod deletions;
 mod downloads;
 mod erasure;
 mod lookups;
@@ -26,6 +30,7 @@ mod witnesses;
 
 use backup::Backup;
 use bootstrap::Bootstraps;
+use deletions::Deletions;
 use downloads::Downloads;
 use lookups::RemoteLookups;
 use objects::TierContext;
@@ -63,6 +68,7 @@ pub struct Tiering {
     reads: Rc<RemoteReads>,
     uploads: Rc<Uploads>,
     bootstraps: Rc<Bootstraps>,
+    deletions: Rc<Deletions>,
     has_started: Cell<bool>,
     /// The replicas that have new heads or unfinished work.
     watched: RefCell<SortedSet<TopicPartition>>,
@@ -80,6 +86,7 @@ impl Tiering {
         Rc::new(Tiering {
             backup: Backup::new(&node),
             lookups: RemoteLookups::new(&downloads),
+            deletions: Deletions::new(&downloads),
             node,
             replicas: replicas.clone(),
             downloads,
@@ -119,11 +126,7 @@ impl Tiering {
         let node = self.replicas.node();
         if node.view().read().tier().is_used() && !self.has_started.replace(true) {
             node.world().spawn(self.clone().tick_task());
-            node.world().spawn(audit::audit_task(
-                self.node.clone(),
-                self.replicas.clone(),
-                self.uploads.clone(),
-            ));
+            node.world().spawn(audit::audit_task(self.downloads.clone(), self.uploads.clone()));
             node.world().spawn(self.uploads.clone().witness_task());
             node.world().spawn(erasure::erasure_task(self.downloads.clone(), self.uploads.clone()));
         }
@@ -147,6 +150,9 @@ impl Tiering {
             if takes_all || before != status || survey.ends_interval() {
                 keys.extend(self.uploads.tiered());
             }
+            if survey.ends_interval() {
+                self.deletions.end_interval();
+            }
             let keys: Vec<_> = keys.into_iter().collect();
             for some in keys.chunks(64) {
                 self.replicas.change_in_task(|table, pending| {
@@ -157,6 +163,7 @@ impl Tiering {
                         };
                         follow_head(&self.replicas, partition, pending);
                         self.bootstraps.queue_if_wanted(partition);
+                        self.deletions.survey(partition);
                         if self.uploads.survey(partition, &mut survey) {
                             self.watched.borrow_mut().insert(key);
                         }

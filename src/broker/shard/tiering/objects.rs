@@ -1,6 +1,7 @@
 //! The object store, as this part uses it: requests are counted, and failures are remembered for a diagnosis.
 
 use bytes::Bytes;
+use ringlog_backup::Depth;
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
 use ringlog_cluster::ObjectId;
 use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
@@ -18,6 +19,8 @@ use std::time::Duration;
 /// A failure is reported for this long beyond the upload interval, unless the same work succeeds before. That is longer
 /// than the next small request can hang.
 const FAILURE_MEMORY: Duration = Duration::from_secs(50);
+
+pub(super) const ASTRAY: &str = "this broker sees another place than the cluster's; all need the same remote.storage.url, and a folder must be shared and mounted";
 
 pub(super) struct Objects {
     store: Option<Box<dyn ObjectStore>>,
@@ -168,6 +171,24 @@ impl TierContext {
 
     pub(super) fn objects(&self) -> &Objects {
         &self.objects
+    }
+
+    /// How a leader probes a block whose records it still has. Only a folder keeps no checksums of its own, and a download
+    /// from a cloud may cost more than a month of storage.
+    pub(super) fn leaders_depth(&self) -> Depth {
+        if self.conf().remote.is_folder() { Depth::AllBytes } else { Depth::LastByte }
+    }
+
+    /// Whether this broker sees the cluster's claim. No other broker can read what it writes to another place, such as an
+    /// empty mount point.
+    pub(super) async fn find_claim(&self) -> Result<bool, ObjectError> {
+        let Some(claim) = self.view().read().tier().status().claim else { return Ok(false) };
+        let found = self.objects().get(names::claim(claim), None).await;
+        found.map(|_| true).or_else(|error| if error.is_loss() { Ok(false) } else { Err(error) })
+    }
+
+    pub(super) async fn check_claim(&self) -> Result<(), String> {
+        self.find_claim().await?.then_some(()).ok_or_else(|| ASTRAY.to_owned())
     }
 
     /// Writes an object under a new name.

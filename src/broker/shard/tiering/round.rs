@@ -2,6 +2,7 @@
 //! Nothing counts before that. The objects of a round that fails are garbage, so a round repeats only its failed writes.
 
 use super::downloads::Downloads;
+use super::objects::ASTRAY;
 use super::upload::{Stop, Upload};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition, join_all};
@@ -47,6 +48,8 @@ pub(super) struct Ended {
     pub(super) committed: Vec<(TopicPartition, Offset)>,
     /// The partitions for which the round had no room.
     pub(super) postponed: Vec<TopicPartition>,
+    /// Whether the round's objects may have gone to another place than the cluster's.
+    pub(super) is_astray: bool,
 }
 
 pub(super) struct Round<'a> {
@@ -73,6 +76,13 @@ impl Round<'_> {
         }
         (self.free_memory)();
         let mut ended = Ended::default();
+        if epoch < u64::MAX
+            && failure.is_none()
+            && let Err(why) = self.check_claim().await
+        {
+            (failure, ended.is_astray) = (Some(why), true);
+            uploads.retain(|it| !it.has_new_manifest());
+        }
         for some in uploads.chunks(CHANGES_PER_COMMAND) {
             let changes: Vec<TierChange> = some.iter().filter_map(Upload::change).collect();
             // A change of the active controller is no fault of the store.
@@ -98,6 +108,15 @@ impl Round<'_> {
             node.note_store_work(StoreWork::Upload, failure);
         }
         ended
+    }
+
+    /// One failed read must not waste the round's objects.
+    async fn check_claim(&self) -> Result<(), String> {
+        let node = self.downloads.node();
+        self.with_retries(&Cell::new(true), || node.find_claim())
+            .await?
+            .then_some(())
+            .ok_or(ASTRAY.to_owned())
     }
 
     /// Lowers `epoch` to that of the oldest new object.
@@ -156,7 +175,7 @@ impl Round<'_> {
         Ok(locations)
     }
 
-    /// Repeats a write whose failure would waste the round's other objects.
+    /// Repeats a call whose failure would waste the round's other objects.
     async fn with_retries<T, F: Future<Output = Result<T, ObjectError>>>(
         &self,
         has_objects: &Cell<bool>,

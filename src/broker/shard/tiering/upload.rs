@@ -1,8 +1,8 @@
 //! One partition's part in a round: its new blocks, its next manifest, and its next head.
 //!
-//! An upload goes on at the head's end, whatever the leader's segments are, and reads the log as a consumer does: from the
-//! cache, the journal or a segment file.
+//! An upload goes on at the head's end, whatever the leader's segments are.
 
+use super::blocks::LedLog;
 use super::downloads::Downloads;
 use super::round::NewBlob;
 use super::witnesses::Witnesses;
@@ -11,16 +11,14 @@ use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{Location, TierChange, TierHead};
 use ringlog_io::TimeSlice;
 use ringlog_shard_replicas::Partition;
-use ringlog_storage::{Batches, LogContents};
+use ringlog_storage::LogContents;
 use ringlog_tier::contents::Label;
 use ringlog_tier::packing::Lifetime;
 use ringlog_tier::schedule::{Progress, needs_rewrite};
-use ringlog_tier::{Aborted, Block, Entry, Index, LogCopy, Manifest, Retention, Rewrite};
+use ringlog_tier::{Block, Entry, Index, LogCopy, Manifest, Retention, Rewrite};
 use std::ops::Range;
 use std::rc::Rc;
 
-/// The most that one step reads from the log.
-const READ_BYTES: usize = 1 << 20;
 /// Blocks are merged up to this size, and up to this part of the retention time.
 const MERGED_BYTES_MAX: usize = 1 << 20;
 const MERGED_PARTS_OF_RETENTION: i64 = 8;
@@ -162,13 +160,16 @@ impl Upload {
         matches!(self.stage, Stage::Planned)
     }
 
+    pub(super) fn has_new_manifest(&self) -> bool {
+        self.head.manifest.is_some() && self.head.manifest != self.base.and_then(|it| it.manifest)
+    }
+
+    fn log(&self) -> LedLog<'_> {
+        LedLog { downloads: &self.downloads, key: self.key, epoch: self.epoch }
+    }
+
     fn with_leader<T>(&self, look: impl FnOnce(&Partition) -> T) -> Result<T, Stop> {
-        let replicas = self.downloads.replicas();
-        replicas
-            .leads(self.key)
-            .filter(|it| *it == self.epoch)
-            .and_then(|_| replicas.with(self.key, look))
-            .ok_or(Stop::Outdated)
+        self.log().with(look)
     }
 
     fn take_building(&mut self) -> Option<(Manifest, Vec<(Entry, bool)>)> {
@@ -365,9 +366,8 @@ impl Upload {
         bytes_max: usize,
         slice: &TimeSlice,
     ) -> Result<(Block, Bytes), Stop> {
-        let (replicas, node, key) = (self.downloads.replicas(), self.downloads.node(), self.key);
-        let (local_start, compactions) =
-            self.with_leader(|it| (it.replica().log().log_start(), it.tier().compactions))?;
+        let (node, key) = (self.downloads.node(), self.key);
+        let local_start = self.with_leader(|it| it.replica().log().log_start())?;
         if local_start > offsets.start {
             let now = node.view().read().tier().head(key);
             if offsets.start != self.head.end()
@@ -378,46 +378,7 @@ impl Upload {
             let what = "this replica had deleted records that weren't uploaded; readers skip their offsets";
             tracing::error!(partition = %node.name_of(key), from = offsets.start, upto = local_start, "{what}");
         }
-        let (first, mut pieces, mut bytes) = (offsets.start.max(local_start), Vec::new(), 0);
-        let is_unchanged =
-            |it: &Partition| it.replica().log().log_start() <= first && it.tier().compactions == compactions;
-        let mut next = first;
-        while next < offsets.end && (bytes < bytes_max * 7 / 8 || next <= beyond) {
-            let wanted = bytes_max.saturating_sub(bytes).min(READ_BYTES);
-            let read = self
-                .with_leader(|_| replicas.reader(key).plan_read(next, offsets.end, wanted, true))?
-                .run()
-                .await;
-            slice.yield_if_over(node.world()).await;
-            self.with_leader(is_unchanged)?.then_some(()).ok_or(Stop::Outdated)?;
-            let read = read
-                .inspect_err(|error| replicas.storage().of(key).note_damage(key, error))
-                .map_err(|error| Stop::Failed(error.to_string()))?;
-            // A read returns nothing only if compaction has removed all batches below its end.
-            next = Batches::new(read.clone())
-                .headers
-                .last()
-                .map_or(offsets.end, |(meta, _)| meta.last_offset() + 1);
-            bytes += read.iter().map(Bytes::len).sum::<usize>();
-            pieces.extend(read);
-        }
-        let offsets = offsets.start..next.min(offsets.end);
-        let aborted: Vec<_> = self.with_leader(|it| {
-            let aborted = it.producers().transactions().aborted(offsets.start, offsets.end);
-            aborted
-                .map(|it| Aborted {
-                    producer: it.producer_id,
-                    first_offset: it.first_offset,
-                    marker_offset: it.last_offset,
-                })
-                .collect()
-        })?;
-        let bytes = Block::encode(key, offsets, &aborted, &pieces);
-        Ok((
-            Block::decode(bytes.clone())
-                .map_err(|error| Stop::Failed(format!("the log's batches are invalid: {error}")))?,
-            bytes,
-        ))
+        self.log().read_block(offsets, beyond, bytes_max, slice).await
     }
 
     /// Takes the locations of the blobs that `cut` has returned, and applies the retention. Returns the manifest to write.

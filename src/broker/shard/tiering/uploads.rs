@@ -8,12 +8,11 @@ use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_base::{LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::{Claim, TierHead};
-use ringlog_io::{ObjectErrorKind, ObjectStore, TimeSlice};
+use ringlog_io::TimeSlice;
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_shard_replicas::Partition;
 use ringlog_storage::LogState;
 use ringlog_tier::link::RoundSize;
-use ringlog_tier::names;
 use ringlog_tier::packing::OBJECT_BYTES;
 use ringlog_tier::schedule::{Backlog, Candidate, Progress, ROUNDS_MAX, busy, bytes_between, take_round};
 use std::cell::{Cell, RefCell};
@@ -304,13 +303,9 @@ impl Uploads {
         let status = node.view().read().tier().status();
         let Some(claim) = status.claim.filter(|_| status.is_owner) else { return false };
         if self.seen_claim.get() != Some(claim)
-            && let Err(error) = node.objects().get(names::claim(claim), None).await
+            && let Err(why) = node.check_claim().await
         {
-            let other = "this broker sees another place than the cluster's; all need the same remote.storage.url, and a folder must be shared";
-            node.note_store_work(
-                StoreWork::Upload,
-                Some(if error.kind == ObjectErrorKind::NotFound { other.to_owned() } else { error.into() }),
-            );
+            node.note_store_work(StoreWork::Upload, Some(why));
             return false;
         }
         if self.seen_claim.replace(Some(claim)) != Some(claim) {
@@ -350,6 +345,9 @@ impl Uploads {
         };
         let round = Round { downloads: &self.downloads, shares_objects, bytes, report_speed, free_memory };
         let ended = round.run(uploads, may_write).await;
+        if ended.is_astray {
+            self.seen_claim.set(None);
+        }
         let pause = if is_unclaimed { CLAIM_PAUSE } else { RETRY_PAUSE };
         let retry_at = node.world().mono() + pause.min(node.conf().remote.upload_interval);
         let number = self.surveyed.get().0;

@@ -6,6 +6,7 @@ use ringlog_base::{HumanDuration, PartitionIndex, TopicPartition, plural};
 use ringlog_cluster::{ClusterState, Topic, is_internal_topic};
 use ringlog_io::ObjectStore;
 use ringlog_rt::print_line;
+use ringlog_tier::skew_ms;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 fn at(ms: i64) -> SystemTime {
@@ -21,7 +22,7 @@ pub(super) fn time_text(ms: i64) -> String {
 }
 
 /// A topic's bytes in the store, and the time before which all its records are there. The time is 0 if there is none.
-fn uploaded(state: &ClusterState, topic: &Topic) -> (u64, i64) {
+pub(super) fn uploaded(state: &ClusterState, topic: &Topic) -> (u64, i64) {
     let head =
         |index| state.tier().head(TopicPartition { topic: topic.id, partition: PartitionIndex(index) });
     let heads = (0..)
@@ -92,7 +93,7 @@ pub(super) fn print_state(
         print_line(&format!(
             "\nThe store has every record that was committed before {}{exception}.",
             // A topic that was created after the snapshot doesn't come back.
-            time_text(oldest.min(snapshot.written_ms))
+            time_text(oldest.min(snapshot.written_ms) - skew_ms(state, snapshot.interval))
         ));
     }
 }

@@ -13,14 +13,19 @@ use crate::{memory, sources};
 use bytesize::ByteSize;
 use clap::Subcommand;
 use futures_lite::future::block_on;
-use ringlog_backup::{Place, Sweep};
-use ringlog_base::plural;
+use ringlog_backup::{PATIENCE, Patient, Place, Sweep};
+use ringlog_base::{HumanDuration, plural};
 use ringlog_commands::ConfirmFlags;
 use ringlog_conf::BrokerConf;
-use ringlog_io::ObjectStore;
+use ringlog_io::{LocalBoxFuture, ObjectError, ObjectStore};
 use ringlog_objects::StoreClient;
 use ringlog_rt::print_line;
 use ringlog_tier::names;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// How often a command says that it waits for the store.
+const NOTICE_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum StoreCommand {
@@ -44,23 +49,36 @@ pub(super) fn run(command: &StoreCommand) -> Result<(), Vec<String>> {
     | StoreCommand::Status(flags)
     | StoreCommand::Verify(flags)
     | StoreCommand::Release { flags, .. }) = command;
-    let (_, store) = open(flags)?;
+    let (_, store) = open(flags, !matches!(command, StoreCommand::Check(_)))?;
     match command {
-        StoreCommand::Check(_) => block_on(check::run(&store)).map_err(|problem| vec![problem]),
-        StoreCommand::Status(_) => block_on(contents::show(&store)).map_err(|problem| vec![problem]),
-        StoreCommand::Verify(_) => verify(&store),
+        StoreCommand::Check(_) => block_on(check::run(&*store)).map_err(|problem| vec![problem]),
+        StoreCommand::Status(_) => block_on(contents::show(&*store)).map_err(|problem| vec![problem]),
+        StoreCommand::Verify(_) => verify(&*store),
         StoreCommand::Release { confirm, .. } => {
-            block_on(release(&store, confirm)).map_err(|problem| vec![problem])
+            block_on(release(&*store, confirm)).map_err(|problem| vec![problem])
         }
     }
 }
 
-fn open(flags: &ConfigFlags) -> Result<(BrokerConf, impl ObjectStore + use<>), Vec<String>> {
+/// A command that `waits` outlasts throttling and outages. A folder isn't waited for, because its errors don't pass.
+fn open(flags: &ConfigFlags, waits: bool) -> Result<(BrokerConf, Box<dyn ObjectStore>), Vec<String>> {
     let conf = BrokerConf::check(sources::layers(flags), memory::default_bytes())?;
     let url = conf.remote.url.as_deref().ok_or_else(|| vec!["remote.storage.url isn't set".to_owned()])?;
     print_line(&format!("store: {url}"));
-    let store = StoreClient::start(url).map_err(|problem| vec![problem])?.store(None);
-    Ok((conf, store))
+    let client = StoreClient::start(url).map_err(|problem| vec![problem])?;
+    let (store, said_at) = (Box::new(client.store(None)), Cell::new(None::<Instant>));
+    if !waits || conf.remote.is_folder() {
+        return Ok((conf, store));
+    }
+    let pause = move |time: Duration, error: &ObjectError| -> LocalBoxFuture<'static, ()> {
+        if said_at.get().is_none_or(|it| it.elapsed() >= NOTICE_PAUSE) {
+            said_at.set(Some(Instant::now()));
+            print_line(&format!("Trying again for up to {}, because {error}", HumanDuration(PATIENCE)));
+        }
+        // Calls that were throttled together must not return together.
+        Box::pin(client.sleep(time + time * u32::from(random().to_le_bytes()[0]) / 1024))
+    };
+    Ok((conf, Box::new(Patient::new(store, Box::new(pause)))))
 }
 
 fn random() -> u64 {

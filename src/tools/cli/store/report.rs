@@ -1,12 +1,12 @@
 //! The plan of a restore, in words.
 
-use super::contents::{print_state, time_text};
+use super::contents::{print_state, time_text, uploaded};
 use bytesize::ByteSize;
-use ringlog_backup::restore::{Expiring, Plan};
+use ringlog_backup::restore::{Adjustment, Expiring, Plan};
 use ringlog_base::escape::printable_lines;
 use ringlog_base::{Offset, plural};
 use ringlog_rt::print_line;
-use ringlog_tier::names;
+use ringlog_tier::{Snapshot, names};
 use std::ops::Range;
 
 fn offsets_text(offsets: &Range<Offset>) -> String {
@@ -54,11 +54,46 @@ pub(super) fn print_plan(plan: &Plan) {
             "Topic {topic} gets {name}={value} as its own setting, because it wouldn't inherit that value."
         ));
     }
-    for group in &plan.lowered_groups {
-        print_line(&printable_lines(&format!(
-            "Group {group} had read records that the store lacks, and goes on at their partitions' ends."
-        )));
+    print_groups(plan);
+}
+
+fn print_groups(plan: &Plan) {
+    let rewound = match plan.positions_ms {
+        0 => "goes back to the start of its partitions, because the store may lack any of its results"
+            .to_owned(),
+        ms => format!(
+            "goes back to where it was at {}, because the store may lack its later results",
+            time_text(ms)
+        ),
+    };
+    for (group, adjustment) in &plan.adjusted_groups {
+        let what = match adjustment {
+            Adjustment::Lowered => {
+                "had read records that the store lacks, and goes on at their partitions' ends"
+            }
+            Adjustment::Rewound => &rewound,
+            Adjustment::Overtaken => {
+                "goes on at the start of some partitions, because records that it may not have finished are deleted"
+            }
+            Adjustment::Renewed => {
+                "keeps its offsets for the old cluster's offsets.retention.minutes from now on"
+            }
+        };
+        print_line(&printable_lines(&format!("Group {group} {what}.")));
     }
+}
+
+/// What the store should have from before a time, and may lack.
+pub(super) fn stale(plan: &Plan, since_ms: i64) -> Vec<String> {
+    let Snapshot { state, written_ms, .. } = &plan.saved.snapshot;
+    let old_state =
+        (*written_ms < since_ms).then(|| format!("the state was saved at {}", time_text(*written_ms)));
+    let topics = state.topics().filter(|it| state.is_tiered(it.id) && !it.is_copy_disabled());
+    let old_topics = topics.filter_map(|topic| match uploaded(state, topic).1 {
+        0 => Some(format!("the first upload of {} isn't complete", topic.name)),
+        ms => (ms < since_ms).then(|| format!("{} is complete only until {}", topic.name, time_text(ms))),
+    });
+    old_state.into_iter().chain(old_topics).collect()
 }
 
 /// The records that the store lacks.
@@ -66,7 +101,18 @@ pub(super) fn lost(plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, planned) in &plan.partitions {
         let name = plan.saved.snapshot.state.partition_name(*key);
-        let effect = if planned.is_compacted { "; their keys keep any older values" } else { "" };
+        let groups = Vec::from_iter(planned.groups.iter().map(|it| it.as_str())).join(", ");
+        let effect = match plan.saved.snapshot.state.topic_by_id(key.topic) {
+            Some(topic) if topic.has_group_state() && groups.is_empty() => {
+                "; they have the positions of groups that no other object names".to_owned()
+            }
+            Some(topic) if topic.has_group_state() => printable_lines(&format!(
+                "; they may have positions of the groups {groups}, and of groups that no other object names"
+            ))
+            .to_string(),
+            _ if planned.is_compacted => "; their keys keep any older values".to_owned(),
+            _ => String::new(),
+        };
         for (offsets, object) in &planned.lost {
             let cause = object.map_or("no object has them".to_owned(), |id| {
                 format!("{} is missing or damaged", names::object(id))

@@ -20,6 +20,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 const LATENESS: Duration = Duration::from_secs(15);
 /// A store with fewer bytes of records is always read as a whole.
 const SMALL_STORE_BYTES: u64 = 256 << 20;
+/// A rehearsal fails if the store is behind by more than this many upload intervals and `LATENESS`.
+const STALE_INTERVALS: u32 = 10;
 /// How often a rehearsal plans if it finds damage while the cluster goes on.
 const REHEARSALS_MAX: usize = 3;
 
@@ -43,6 +45,9 @@ pub struct Restore {
     /// Download every block, and say what a restore would bring back. Writes nothing, so the cluster may be running.
     #[arg(long, conflicts_with = "undo")]
     rehearse: bool,
+    /// Fail the rehearsal if the store may lack records of this age, such as 1h. The default is ten upload intervals and 15 s.
+    #[arg(long, value_name = "DURATION", requires = "rehearse", value_parser = humantime::parse_duration)]
+    max_age: Option<Duration>,
     /// Give the place back to the cluster from which the last restore has taken it.
     #[arg(long, conflicts_with_all = ["brokers", "take_over", "skip_damaged", "keep_expired", "verify"])]
     undo: bool,
@@ -56,19 +61,33 @@ pub struct Restore {
 }
 
 pub(crate) fn restore(flags: &Restore) -> Result<(), Vec<String>> {
-    let (conf, store) = open(&flags.flags)?;
+    let (conf, store) = open(&flags.flags, true)?;
     let outcome = match flags {
-        Restore { rehearse: true, .. } => block_on(rehearse(flags, &store)),
-        Restore { undo: true, .. } => block_on(undo(flags, &store)),
-        _ => block_on(run(flags, &conf, &store)),
+        Restore { rehearse: true, .. } => block_on(rehearse(flags, &conf, &*store)),
+        Restore { undo: true, .. } => block_on(undo(flags, &*store)),
+        _ => block_on(run(flags, &conf, &*store)),
     };
     outcome.map_err(|problem| vec![problem])
 }
 
-async fn options(flags: &Restore, store: &dyn ObjectStore, reads_all: bool) -> Result<Options, String> {
+fn now_ms() -> i64 {
+    UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis()).try_into().unwrap_or(i64::MAX)
+}
+
+async fn options(
+    flags: &Restore,
+    conf: &BrokerConf,
+    store: &dyn ObjectStore,
+    reads_all: bool,
+) -> Result<Options, String> {
     let suspects = if reads_all { Some(verify(store).await?.damaged) } else { None };
-    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis()).try_into().unwrap_or(i64::MAX);
-    Ok(Options { skips_gaps: flags.skip_damaged, keeps_expired: flags.keep_expired, suspects, now_ms })
+    Ok(Options {
+        skips_gaps: flags.skip_damaged,
+        keeps_expired: flags.keep_expired,
+        suspects,
+        now_ms: now_ms(),
+        offsets_retention_ms: conf.groups.offsets_retention.as_millis().try_into().ok(),
+    })
 }
 
 /// Fails if the store lacks records that the operator hasn't agreed to give up.
@@ -86,8 +105,9 @@ fn accepted_losses(flags: &Restore, plan: &Plan) -> Result<Vec<String>, String> 
     ))
 }
 
-async fn rehearse(flags: &Restore, store: &dyn ObjectStore) -> Result<(), String> {
-    let options = options(flags, store, true).await?;
+async fn rehearse(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -> Result<(), String> {
+    // The rehearsal's own duration doesn't make a store stale.
+    let (began_ms, options) = (now_ms(), options(flags, conf, store, true).await?);
     let mut plan = Plan::make(store, options.clone()).await?;
     for _ in 1..REHEARSALS_MAX {
         // A running cluster deletes what its newer states don't need.
@@ -99,6 +119,16 @@ async fn rehearse(flags: &Restore, store: &dyn ObjectStore) -> Result<(), String
     report::print_plan(&plan);
     accepted_losses(flags, &plan)?.iter().for_each(|it| print_line(&format!("A restore would lose {it}.")));
     restore::rehearse(store, &plan).await?;
+    let age_max = flags.max_age.unwrap_or(STALE_INTERVALS * plan.saved.snapshot.interval + LATENESS);
+    let stale =
+        report::stale(&plan, began_ms.saturating_sub(age_max.as_millis().try_into().unwrap_or(i64::MAX)));
+    stale.iter().for_each(|it| print_line(&format!("Stale: {it}.")));
+    if !stale.is_empty() {
+        return Err(format!(
+            "a restore would work, but may lack records that are older than {}. `ringlog doctor` says why a cluster doesn't upload. --max-age sets the limit",
+            HumanDuration(age_max)
+        ));
+    }
     print_line("The cluster can be restored from this store. Nothing was written.");
     Ok(())
 }
@@ -138,7 +168,7 @@ async fn run(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -> Res
     let brokers = if conf.cluster.has_peers() { flags.brokers.unwrap_or(old_brokers).max(1) } else { 1 };
     let reads_all = flags.verify
         || snapshot.state.tier().heads().map(|(_, it)| it.all.bytes).sum::<u64>() < SMALL_STORE_BYTES;
-    let plan = Plan::make(store, options(flags, store, reads_all).await?).await?;
+    let plan = Plan::make(store, options(flags, conf, store, reads_all).await?).await?;
     report::print_plan(&plan);
     if place.is_given_back() && snapshot.state.tier().status().claim != place.claims.last().copied() {
         print_line(

@@ -156,7 +156,9 @@ impl Snapshots {
         }
         let (now, view) = (node.world().mono(), node.view());
         let (sweep, applied) = (Sweep::of(view.read().tier()), view.read().applied());
-        let defaults = node.retention_defaults();
+        let mut defaults = node.retention_defaults().to_vec();
+        let minutes = node.conf().groups.offsets_retention.as_secs() / 60;
+        defaults.push((Snapshot::OFFSETS_RETENTION.to_owned(), minutes.to_string()));
         let snapshot = Snapshot::encode(&view.read(), &defaults, node.world().wall_ms(), self.interval);
         let due = self.kept.due(&view.read(), now, self.interval);
         let pause = Duration::from_secs(snapshot.len() as u64 / BYTES_PER_SECOND);
