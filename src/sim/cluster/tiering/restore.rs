@@ -142,18 +142,38 @@ pub(super) async fn launch(
     faults::stop(&new.cluster);
     health::wait_until_healthy(&new.cluster).await;
     new.check_logs().await;
-    check_group(&new, restored.stated_ms()).await;
+    check_group(old, restored, &new).await;
     check_new_records(&new).await;
     new
 }
 
-async fn check_group(site: &Site, stated_ms: i64) {
-    for place in site.places() {
-        let commit = site.ledger(place).commits.iter().copied().rfind(|(ms, _)| *ms < stated_ms);
-        let Some((_, least)) = commit else { continue };
-        let found = committed(&mut site.caller(), GROUP).await.get(&named(place)).map_or(-1, |it| it.0);
-        let end = site.caller().range(&named(place)).await.1;
+/// Any record that was acknowledged before a commit may be a result of the work that the commit confirms.
+async fn check_group(old: &Site, restored: &Restored, new: &Site) {
+    // A restore allows for clocks that differ by a tenth of an interval.
+    let stated_ms = restored.stated_ms() - old.plan.interval_ms as i64 / 10;
+    for place in new.places() {
+        let commits = new.ledger(place).commits.clone();
+        if commits.is_empty() {
+            continue;
+        }
+        let found = committed(&mut new.caller(), GROUP).await.get(&named(place)).map_or(-1, |it| it.0);
+        let least = commits.iter().rfind(|(ms, _)| *ms < stated_ms).map_or(-1, |it| it.1);
+        let end = new.caller().range(&named(place)).await.1;
         assert!((least..=end).contains(&found), "{place:?}: the group is at {found}, not in {least}..={end}");
+        let offsets_of = |place| restored.plan.partitions[&old.ledger(place).key].offsets();
+        let start = offsets_of(place).start;
+        assert!(
+            found == -1 || found >= start,
+            "{place:?}: the group is at {found}, before the start {start}"
+        );
+        let Some((ms, _)) = commits.iter().rfind(|(_, at)| *at < found && start < found) else { continue };
+        for other in old.places() {
+            let results_end = old.ledger(other).end_before(*ms);
+            assert!(
+                results_end <= offsets_of(other).end,
+                "{place:?}: the group is at {found}, but {other:?} lacks its results up to {results_end}"
+            );
+        }
     }
 }
 
