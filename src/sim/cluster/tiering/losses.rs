@@ -14,9 +14,10 @@ use futures_lite::future::zip;
 use ringlog_admin::settings::Resource;
 use ringlog_backup::rebuild::Remains;
 use ringlog_backup::restore::{Options, Undo};
-use ringlog_backup::verify;
+use ringlog_backup::{PATIENCE, Patient, verify};
 use ringlog_base::{Offset, SortedSet, TopicPartition};
 use ringlog_cluster::TierHead;
+use ringlog_io::{LocalBoxFuture, ObjectError};
 use ringlog_seeds::Seeds;
 use ringlog_tier::{Block, names};
 use std::rc::Rc;
@@ -179,7 +180,7 @@ async fn archive(site: &Site, writer: &mut Writer, blocks: usize) -> Remains {
     Remains::read(&site.bucket.direct(), &head(site)).await.expect("the client has no faults")
 }
 
-async fn until_sound(site: &Site) {
+pub(super) async fn until_sound(site: &Site) {
     let is_sound =
         async |_: &mut _| verify(&site.bucket.direct()).await.ok().filter(|it| it.problems.is_empty());
     site.caller().until("the store is sound", is_sound).await;
@@ -243,6 +244,33 @@ fn what_a_restore_gives_up_is_not_swept_and_returns_with_the_next_restore() {
             assert!(again.plan.partitions.values().all(|it| it.lost.is_empty() && it.given_up.is_empty()));
             new.bucket.objects().retain(|name, _| names::parse_takeover(name).is_none());
             new.until("the released object is swept", || !new.bucket.objects().contains_key(&name)).await;
+        });
+    });
+}
+
+#[test]
+fn a_command_outlasts_minutes_without_the_store_but_does_not_wait_for_ever() {
+    Seeds::new(1, 4).run(|seed| {
+        run(seed, SINGLE, COLD, async |site, mut writer| {
+            archive(site, &mut writer, 4).await;
+            site.cut_power();
+            let (exec, whole) =
+                (site.exec.clone(), verify(&site.bucket.direct()).await.expect("it is sound"));
+            let pause = move |time, _: &ObjectError| -> LocalBoxFuture<'static, ()> {
+                let exec = exec.clone();
+                Box::pin(async move { exec.sleep(time).await })
+            };
+            let store = Patient::new(Box::new(site.bucket.client()), Box::new(pause));
+            for away in [PATIENCE / 2, 3 * PATIENCE] {
+                let go_away = async {
+                    site.exec.sleep(site.exec.micros(0, 20_000)).await;
+                    site.bucket.go_away(away);
+                };
+                let (began, (verified, ())) = (site.exec.now(), zip(verify(&store), go_away).await);
+                let found = verified.ok().filter(|it| it.problems.is_empty()).map(|it| it.objects);
+                assert_eq!(found, (away < PATIENCE).then_some(whole.objects));
+                assert!(site.exec.now() < began + 2 * PATIENCE);
+            }
         });
     });
 }

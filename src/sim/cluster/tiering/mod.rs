@@ -11,12 +11,16 @@
 //! | `runs` | random runs under all faults |
 //! | `scenarios` | situations that random runs don't reach |
 //! | `losses` | stores that lack objects, and takeovers that are undone |
+//! | `reuploads` | stores that lose what the disks still have |
+//! | `positions` | groups whose results are uploaded later than their positions |
 //! | `upkeep` | the erasure of deleted records, and the cost of quiet partitions |
 
 mod ledger;
 mod links;
 mod losses;
+mod positions;
 pub(super) mod restore;
+mod reuploads;
 mod runs;
 mod scenarios;
 mod slow_reads;

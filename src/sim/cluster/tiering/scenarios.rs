@@ -367,7 +367,7 @@ fn many_blocks_are_merged_or_get_pages_and_go_with_their_topic() {
 }
 
 /// Joins the share group, and returns the first fetch of a session.
-async fn join_share_group(site: &Site, client: &Client) -> ShareFetchRequest {
+pub(super) async fn join_share_group(site: &Site, client: &Client) -> ShareFetchRequest {
     let settings = [("share.auto.offset.reset", "earliest"), ("share.isolation.level", "read_committed")];
     site.alter(Resource::Group(GROUP.to_owned()), &settings).await;
     let join = ShareGroupHeartbeatRequest {
