@@ -29,6 +29,8 @@ pub(crate) struct Place {
     prefix: Path,
     /// The folder of a `file://` store.
     folder: Option<PathBuf>,
+    #[cfg(feature = "cloud")]
+    s3: Option<crate::cloud::S3Writer>,
     uploads: Gate,
     downloads: Gate,
     pacer: Arc<Pacer>,
@@ -45,6 +47,8 @@ impl Place {
                 store,
                 prefix: Path::from_absolute_path(&folder)?,
                 folder: Some(folder),
+                #[cfg(feature = "cloud")]
+                s3: None,
                 uploads,
                 downloads,
                 pacer,
@@ -53,8 +57,9 @@ impl Place {
         cfg_select! {
             feature = "cloud" => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                let store = crate::cloud::open(scheme, bucket, &pacer)?;
-                Ok(Place { store, prefix: Path::parse(prefix)?, folder: None, uploads, downloads, pacer })
+                let store = crate::cloud::open(scheme, bucket, &pacer, false)?;
+                let s3 = (scheme == "s3").then(|| crate::cloud::S3Writer::new(bucket, &pacer));
+                Ok(Place { store, prefix: Path::parse(prefix)?, folder: None, s3, uploads, downloads, pacer })
             }
             _ => { Err(crate::WITHOUT_CLOUD.into()) }
         }
@@ -101,7 +106,12 @@ impl Place {
                 ObjectErrorKind::Unavailable.because(format!("its folder can't be created: {error}"))
             })?;
         }
-        self.store.put(&self.path(name), pieces.into_iter().collect()).await.map(drop).map_err(classify)
+        let (path, payload) = (self.path(name), pieces.into_iter().collect());
+        #[cfg(feature = "cloud")]
+        if let Some(s3) = &self.s3 {
+            return s3.put(&*self.store, &path, payload).await.map_err(classify);
+        }
+        self.store.put(&path, payload).await.map(drop).map_err(classify)
     }
 
     pub(crate) async fn get(

@@ -15,12 +15,16 @@ use reqwest::{Certificate, Client, NoProxy, Proxy};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 /// The socket and the library take this much of an upload before they send it.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
+/// S3 may be silent for minutes while a listing passes over the delete markers of a bucket with versioning.
+const SLOW_LISTING: Duration = Duration::from_secs(150);
 
 #[derive(Debug)]
 pub(crate) struct Connector(pub(crate) Arc<Pacer>);
@@ -29,7 +33,7 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client =
             client(options).map_err(|source| object_store::Error::Generic { store: "HTTP", source })?;
-        Ok(HttpClient::new(Transport { client, pacer: self.0.clone() }))
+        Ok(HttpClient::new(Transport { client, pacer: self.0.clone(), lists_slowly: AtomicBool::new(false) }))
     }
 }
 
@@ -73,6 +77,8 @@ fn client(options: &ClientOptions) -> Result<Client, Box<dyn std::error::Error +
 struct Transport {
     client: Client,
     pacer: Arc<Pacer>,
+    /// A listing has had no answer within `STALL`. The first such listing fails, so that a store that hangs is noticed soon.
+    lists_slowly: AtomicBool,
 }
 
 impl HttpService for Transport {
@@ -86,7 +92,9 @@ impl HttpService for Transport {
 
 impl Transport {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (progress, deadline) = watch::channel(Instant::now() + STALL);
+        let is_listing = request.uri().query().is_some_and(|it| it.contains("list-type="));
+        let silence_max = if is_listing && self.lists_slowly.load(Relaxed) { SLOW_LISTING } else { STALL };
+        let (progress, deadline) = watch::channel(Instant::now() + silence_max);
         let request = request.map(|body| match body.as_bytes() {
             Some(bytes) => bytes.clone().into(),
             None => {
@@ -109,6 +117,7 @@ impl Transport {
                     .map(|body| HttpResponseBody::new(Download { body, stall: Box::pin(sleep(STALL)) })));
             }
             if *deadline.borrow() == until {
+                self.lists_slowly.fetch_or(is_listing, Relaxed);
                 return Err(stalled());
             }
         }
