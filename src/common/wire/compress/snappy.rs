@@ -17,11 +17,18 @@ const RATIO_MAX: usize = 22;
 /// Most encoders refer to no more than this much of their earlier output.
 const WINDOW_BYTES_MIN: usize = 64 * 1024;
 
+/// The blocks after xerial's header. Only its signature counts, as in the clients: Redpanda has written the two versions
+/// that follow it as little-endian.
+fn framed_blocks(bytes: &[u8]) -> Option<&[u8]> {
+    const SIGNATURE_BYTES: usize = 8;
+    bytes.get(XERIAL.len()..).filter(|_| bytes.starts_with(&XERIAL[..SIGNATURE_BYTES]))
+}
+
 /// An upper bound for the output of one block. Only the first blocks are looked at, because there may be millions.
 pub(super) fn largest_block_bytes(bytes: &[u8]) -> usize {
     const EXAMINED_BLOCKS_MAX: usize = 4096;
     let claimed = |block: &[u8]| snap::raw::decompress_len(block).unwrap_or(0);
-    let Some(mut rest) = bytes.strip_prefix(XERIAL) else { return claimed(bytes) };
+    let Some(mut rest) = framed_blocks(bytes) else { return claimed(bytes) };
     let next_block = || {
         let (length, blocks) = rest.split_first_chunk::<4>()?;
         let (block, later) = blocks.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
@@ -47,7 +54,7 @@ pub(super) struct SnappyBlocks<B, I> {
 
 impl<B: AsRef<[u8]>, I: Fn() -> bool> SnappyBlocks<B, I> {
     pub(super) fn new(bytes: B, window_bytes_max: usize, interrupt: I) -> Self {
-        let framed = bytes.as_ref().starts_with(XERIAL);
+        let framed = framed_blocks(bytes.as_ref()).is_some();
         let at = if framed { XERIAL.len() } else { 0 };
         SnappyBlocks {
             bytes,
@@ -273,6 +280,16 @@ mod tests {
         blocks.read_to_end(&mut output).unwrap();
         assert!(output == plain);
         assert_eq!(blocks.output.capacity(), WINDOW_BYTES_MIN);
+    }
+
+    #[test]
+    fn the_versions_in_the_header_of_a_frame_are_ignored() {
+        let (plain, mut output) = (text(100_000), Vec::new());
+        let mut framed = crate::compress::compress(crate::batch::Codec::Snappy, &plain);
+        let largest = largest_block_bytes(&framed);
+        framed[8..16].copy_from_slice(&[1, 0, 0, 0, 1, 0, 0, 0]);
+        SnappyBlocks::new(&framed, DECOMPRESS_MEMORY_MAX, || false).read_to_end(&mut output).unwrap();
+        assert!(output == plain && largest_block_bytes(&framed) == largest);
     }
 
     #[test]
