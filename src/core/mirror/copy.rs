@@ -365,17 +365,25 @@ fn whole_batches(records: &Bytes) -> Result<Vec<Batch>, Step> {
     let is_valid = |Batch { meta, bytes }: &Batch| {
         let is_sane =
             meta.base_offset >= 0 && meta.last_offset_delta >= 0 && meta.last_offset() < Offset::MAX;
-        meta.magic == 2 && is_sane && meta.crc_fits(bytes)
+        meta.magic == 2 && is_sane && meta.codec().is_some() && meta.crc_fits(bytes)
     };
     let all =
         iter_batches(records).map(|(at, meta)| Batch { meta, bytes: records.slice(at..at + meta.bytes) });
     let batches: Vec<Batch> = all.take_while(is_valid).collect();
+    let has_unknown_codec = |(at, meta): (usize, BatchMeta)| {
+        meta.codec().is_none() && meta.crc_fits(&records[at..at + meta.bytes])
+    };
     match records.get(MAGIC_AT) {
         _ if !batches.is_empty() => Ok(batches),
         Some(magic @ (0 | 1)) => Err(Step::Stop(format!(
             "the source has records in message format {magic} of Apache Kafka before 0.11, which can't be copied. \
              Delete them at the source, and resume the topic"
         ))),
+        _ if iter_batches(records).next().is_some_and(has_unknown_codec) => Err(Step::Stop(
+            "the source has records in a compression that Ringlog doesn't know. Delete them at the source, and resume the \
+             topic"
+                .to_owned(),
+        )),
         _ if iter_batches(records).next().is_some() => {
             Err(Step::Retry(Problem::passing("the source sends a damaged batch at the end of this copy")))
         }

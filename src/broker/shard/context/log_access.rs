@@ -136,6 +136,10 @@ pub trait MirrorLog {
 
     /// Whether the uploads of a log have fallen behind, and its disk isn't meant to hold all records.
     fn awaits_uploads(&self, key: TopicPartition) -> bool;
+
+    /// Whether the compaction of a log was given up, because a batch can't be decoded.
+    fn is_uncompactable(&self, key: TopicPartition) -> bool;
+
     /// Like `led`, for a log that a reversal compares with the source's. `epoch` is the epoch to look up.
     fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline>;
 

@@ -41,6 +41,8 @@ const FAILURES_LOGGED: u32 = 8;
 /// A partition that waits for its uploads has a problem only after this time.
 const STALLED_MS: i64 = 30_000;
 
+const UNCOMPACTABLE: &str = "the copy can't be compacted, because a batch can't be read here; `ringlog mirror verify` finds the batch";
+
 pub(super) struct Copier {
     node: Rc<NodeContext>,
     logs: Rc<dyn MirrorLog>,
@@ -548,6 +550,9 @@ impl Copier {
             let is_stalled = now_ms.saturating_sub(entry.answered_ms) > STALLED_MS;
             let waiting = (is_stalled && self.awaits_uploads(partition, entry, &log))
                 .then(|| Problem::passing("the copy waits for its uploads to the object store"));
+            let is_uncompactable =
+                log.tombstone_retention_ms.is_some() && self.logs.is_uncompactable(partition);
+            let undecodable = is_uncompactable.then(|| Problem::passing(UNCOMPACTABLE));
             Some(PartitionReport {
                 partition,
                 leader_epoch: log.leader_epoch,
@@ -558,7 +563,7 @@ impl Copier {
                 tombstones_after_ms: copy.tombstones_after_ms(&log, entry.rules, now_ms),
                 last_producer: copy.last_producer().unwrap_or(ProducerId::NONE),
                 open_transactions: open.iter().map(|producer| producer.id).collect(),
-                problem: entry.stop.clone().or_else(|| entry.problem.clone()).or(waiting),
+                problem: entry.stop.clone().or_else(|| entry.problem.clone()).or(waiting).or(undecodable),
             })
         };
         // A leader that gets no metadata stops serving, and has no report then.

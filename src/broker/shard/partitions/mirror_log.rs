@@ -94,6 +94,10 @@ impl MirrorLog for MirrorLogs {
         })
     }
 
+    fn is_uncompactable(&self, key: TopicPartition) -> bool {
+        self.replicas.storage().of(key).is_uncompactable(key)
+    }
+
     fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline> {
         let LocalLog { leader_epoch, end, .. } = self.led(key)?;
         let (newest_ms, was_compacted) = (self.newest_ms(key), self.replicas.reader(key).first_dirty() > 0);

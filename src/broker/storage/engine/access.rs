@@ -273,6 +273,12 @@ impl LogStorage {
         self.engine.within(timeout, self.engine.signals.checkpointed.until(is_durable)).await
     }
 
+    /// Whether the compaction of a log was given up.
+    #[must_use]
+    pub fn is_uncompactable(&self, key: TopicPartition) -> bool {
+        self.engine.logs.uncompactable().contains(&key)
+    }
+
     /// Makes retention run now if that frees a segment below a log's start offset. Otherwise expired records stay until
     /// the next interval, as in Apache Kafka.
     pub fn free_deleted_segments(&self, key: TopicPartition) {

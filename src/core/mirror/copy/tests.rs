@@ -1,6 +1,6 @@
 use super::*;
 use ringlog_wire::Records;
-use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::batch::{BatchBuilder, CRC_DATA_START, Codec};
 
 const NOW: i64 = 1_000_000;
 
@@ -82,6 +82,15 @@ fn the_copy_ends_exactly_before_a_batch_that_it_cannot_take() {
         &LOG,
         "stop: the source has records in message format 1",
     );
+    let unknown_codec = |bytes: &mut Vec<u8>| {
+        bytes[CRC_DATA_START + 1] |= 7;
+        let crc32c = |crc: u32, byte: &u8| {
+            (0..8).fold(crc ^ u32::from(*byte), |it, _| (it >> 1) ^ (0x82F6_3B78 * (it & 1)))
+        };
+        let crc = !bytes[CRC_DATA_START..].iter().fold(u32::MAX, crc32c);
+        bytes[MAGIC_AT + 1..CRC_DATA_START].copy_from_slice(&crc.to_be_bytes());
+    };
+    check(&changed(one(), unknown_codec), &LOG, "stop: the source has records in a compression");
 }
 
 #[test]
