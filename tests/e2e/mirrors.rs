@@ -108,7 +108,8 @@ fn a_reversal_names_the_records_that_it_cuts_and_refuses_the_wrong_direction() {
         |at: &Cluster, source| String::from_utf8(at.run(&reverse(source), "").stdout).expect("text");
     let records = |at: &Cluster| at.expect("consume t --from earliest --stop-at-end", "");
     assert!(refusal(&old, &new).contains("read-only copy at the source"));
-    new.expect("mirror failover m", "");
+    assert!(new.refused("mirror failover m").contains("the failover is refused"));
+    new.expect("mirror failover m --force", "");
     old.expect("produce t", "lost\nlost too\n");
     old.expect("consume t --group g --stop-at-end", "");
     new.expect("produce t", "three\n");

@@ -4,9 +4,11 @@
 //! Fields are never reordered or removed. A new field needs a new code, and a record's new code needs a new
 //! `MetadataVersion`. The bytes come from a disk or a socket, so the decoders don't trust them.
 
+mod omissions;
 mod security;
 
 use crate::*;
+use omissions::Worded;
 use ringlog_base::{ClientTls, LeaderEpoch, NodeId, SortedMap, TopicPartition};
 use ringlog_conf::Secret;
 use ringlog_metrics::condition::DemotionReason;
@@ -89,7 +91,8 @@ enums! {
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
         63 DeletedTopics(topics),
-        64 MirrorScope { name, scope },
+        64 MirrorScope { name, scope: Worded, is_coded: Absent } if !is_coded,
+        86 MirrorScope { name, scope, is_coded: Implied },
         66 Frozen { topic, until_ms },
         67 Reversal { topic, entry },
         70 TierStatus(status),
@@ -182,7 +185,8 @@ enums! {
         9 NoteTombstones { topic, after_ms },
         10 ForgetDeletedTopics { applied },
         20 Accept { mirror, subjects: Long },
-        21 NoteOmissions { mirror, omissions },
+        21 NoteOmissions { mirror, omissions: Worded, is_coded: Absent } if !is_coded,
+        55 NoteOmissions { mirror, omissions, is_coded: Implied },
         30 Freeze { topics, until_ms },
         31 Thaw { due_ms },
         32 Reverse { mirror, topics, now_ms },
@@ -231,8 +235,6 @@ structs! {
     QuorumReplicaInfo { id, host, port, end, heard_ms, caught_up_ms, directory }
 
     Mirror { name, source_cluster: Long, source, rules, acls, retired }
-    MirrorScope { omissions, accepted: Long, expects_topics }
-    Omission { subject: Long, why: Long }
     MirrorSource { bootstrap: Long, tls, login }
     ClientTls { trusted: Long, identity: Long, verifies_host }
     SourceLogin { mechanism: Long, user: Long, password: Long }

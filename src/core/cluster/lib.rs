@@ -16,6 +16,7 @@ mod maintenance;
 mod mirror;
 mod names;
 mod node_info;
+mod omission;
 mod placement;
 mod readiness;
 mod record;
@@ -44,10 +45,11 @@ pub use handover::{Handover, HandoverStep, LeaderMove, overtakes};
 pub use loss::Loss;
 pub use mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorScope, MirrorSource, MirroredPartition,
-    MirroredTopic, OMISSIONS_MAX, Omission, Phase, SourceLogin, SourceTopic, is_followed_setting,
+    MirroredTopic, Phase, SourceLogin, SourceTopic, is_followed_setting,
 };
 pub use names::{check_topic_name, is_internal_topic};
 pub use node_info::NodeInfo;
+pub use omission::{OMISSIONS_MAX, Omission, OmissionCause, OmittedSubject};
 pub use placement::{assignment_error, owner_shard};
 pub use record::MetadataRecord;
 pub use reversal::{Cut, PartitionToReverse, Reversal, ReversedPartition, TopicToReverse};

@@ -1,6 +1,7 @@
 //! Mirrors in the metadata: where they copy from, and how far each of their topics is on its way to this cluster
 //! (`docs/adr/0053-mirrors.md`).
 
+use crate::Omission;
 use ringlog_base::{ClientTls, LeaderEpoch, Offset, SortedMap, TopicId, TopicPartition};
 use ringlog_conf::Secret;
 use ringlog_security::acl::AclBinding;
@@ -80,27 +81,6 @@ impl Mirror {
     #[must_use]
     pub fn has_retired(&self, topic: TopicId) -> bool {
         self.retired.iter().any(|(id, _)| *id == topic)
-    }
-}
-
-/// The most omissions of a mirror, and the most subjects that it may accept.
-pub const OMISSIONS_MAX: usize = 1000;
-
-/// Something that a mirror selects, and won't copy until an operator acts.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Omission {
-    /// Such as `topic orders` or `group billing`.
-    pub subject: String,
-    pub why: String,
-}
-
-impl Omission {
-    /// Stands from a reversal or an upgrade until the next complete round. Only a failover is refused meanwhile.
-    #[must_use]
-    pub fn positions_pending() -> Self {
-        let why =
-            "their positions haven't been copied since the reversal or the upgrade, so they may skip work";
-        Omission { subject: "groups".to_owned(), why: why.to_owned() }
     }
 }
 
@@ -194,7 +174,7 @@ pub struct MirroredPartition {
     pub backlog_end: Offset,
     /// The offset up to which the copy was known to be complete when it ended. 0 before `Phase::Closing`.
     pub final_end: Offset,
-    /// Why the copy has stopped for good, in words.
+    /// Why the copy has stopped for good, in words that are only shown.
     pub stop: Option<String>,
 }
 
@@ -224,10 +204,11 @@ pub enum MirrorCommand {
         mirror: Str,
         subjects: Vec<String>,
     },
-    /// Replace `MirrorScope::omissions`.
+    /// Replace `MirrorScope::omissions`. `is_coded` is `ClusterState::codes_omissions`.
     NoteOmissions {
         mirror: Str,
         omissions: Vec<Omission>,
+        is_coded: bool,
     },
     /// Topics that aren't promoted are deleted with `deletes_topics`, and prevent the deletion without it.
     Delete {

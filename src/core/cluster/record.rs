@@ -78,8 +78,8 @@ pub enum MetadataRecord {
     RemoveAcl { acl: AclBinding },
     /// A mirror was created or changed.
     Mirror(Box<Mirror>),
-    /// Replaces a mirror's scope.
-    MirrorScope { name: Str, scope: Box<MirrorScope> },
+    /// Replaces a mirror's scope. `is_coded` is `ClusterState::codes_omissions`.
+    MirrorScope { name: Str, scope: Box<MirrorScope>, is_coded: bool },
     /// A mirror was deleted. Its promoted topics are ordinary topics from now on.
     RemoveMirror { name: Str },
     /// Replaces what a mirror knows of a topic.

@@ -93,7 +93,7 @@ pub(crate) fn acl(name: &str) -> AclBinding {
 const CUT: Cut = Cut { epoch: LeaderEpoch(1), offset: 2 };
 
 fn omissions() -> Vec<Omission> {
-    vec![Omission { subject: "s".into(), why: "w".into() }]
+    vec![Omission { subject: OmittedSubject::Other("s".into()), cause: OmissionCause::Reported("w".into()) }]
 }
 
 fn mirror() -> Box<Mirror> {
@@ -139,6 +139,7 @@ pub(crate) fn mirror_and_tier_records() -> Vec<MetadataRecord> {
                 accepted: vec!["a".into()],
                 expects_topics: true,
             }),
+            is_coded: false,
         },
         MetadataRecord::MirroredTopic { topic: TOPIC, entry },
         MetadataRecord::DeletedTopics(vec![(TOPIC, 1)]),
@@ -191,7 +192,7 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
         MirrorCommand::Reverse { mirror: mirror(), topics: vec![reversed], now_ms: 7 },
         MirrorCommand::Retry { topic: TOPIC },
         MirrorCommand::Accept { mirror: "m".into(), subjects: vec!["a".into()] },
-        MirrorCommand::NoteOmissions { mirror: "m".into(), omissions: omissions() },
+        MirrorCommand::NoteOmissions { mirror: "m".into(), omissions: omissions(), is_coded: false },
         MirrorCommand::NoteTombstones { topic: TOPIC, after_ms: 1 },
         MirrorCommand::ForgetDeletedTopics { applied: 1 },
     ]

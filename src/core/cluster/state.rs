@@ -396,7 +396,7 @@ impl ClusterState {
             MetadataRecord::Mirror(mirror) => {
                 self.mirrors.insert(mirror.name.clone(), (**mirror).clone());
             }
-            MetadataRecord::MirrorScope { name, scope } => {
+            MetadataRecord::MirrorScope { name, scope, .. } => {
                 self.mirror_scopes.insert(name.clone(), (**scope).clone());
             }
             MetadataRecord::RemoveMirror { name } => {
@@ -473,7 +473,7 @@ impl ClusterState {
         records.extend(self.acls.select(&AclFilter::default()).map(|acl| MetadataRecord::Acl { acl }));
         records.extend(self.mirrors().map(|mirror| MetadataRecord::Mirror(Box::new(mirror.clone()))));
         for (name, scope) in &self.mirror_scopes {
-            records.push(MetadataRecord::MirrorScope { name: name.clone(), scope: Box::new(scope.clone()) });
+            records.push(self.scope_record(name, scope.clone()));
         }
         for (&topic, entry) in &self.mirrored {
             records.push(MetadataRecord::MirroredTopic { topic, entry: entry.clone() });

@@ -78,6 +78,12 @@ pub enum GroupOp {
     },
     /// Moves offsets out of the records that reversals have cut from these topics. The reply is an empty `Mirrored`.
     Rewind(ringlog_base::SortedMap<Str, ReversedTopic>),
+    /// Raises the offsets that a mirror has stored to the starts of their logs. The reply is `Mirrored`, with the raised
+    /// offsets. A final call fails while a mirror may still store lower ones.
+    RaiseMirrored {
+        is_final: bool,
+        log_starts: ringlog_base::SortedMap<ringlog_base::TopicPartition, i64>,
+    },
     /// Keeps the offsets that a mirror has stored in these topics from expiring. The reply is `Mirrored`.
     KeepMirrored(ringlog_base::SortedSet<ringlog_base::TopicId>),
     /// Lists the states of share groups that mirrors have stored. The reply is `Mirrored`.

@@ -22,6 +22,9 @@ pub enum MirrorCall {
     /// Move the offsets of groups back for the last time, in reversed topics that fail over. Each topic comes with the end
     /// offsets of its partitions.
     Rewind { log_ends: Vec<(TopicId, Vec<Offset>)> },
+    /// Raise the copied offsets that lie before the starts of these logs, and list them in `stored`. With `is_final`, a
+    /// coordinator answers only if it takes no further offsets of the source. This call needs `MetadataVersion::V0_5`.
+    Raise { is_final: bool, log_starts: Vec<(TopicPartition, Offset)> },
     /// List the offsets that a mirror has stored at the receiver's coordinators, and keep them from expiring.
     Keep { mirror: Str },
     /// Like `Commit`, for share groups. The reply may have notes. This call and the next two need `MetadataVersion::V0_4`.

@@ -7,18 +7,18 @@
 use crate::call::{PartitionReport, Reports};
 use crate::{Finding, Findings, promotion, topics};
 use ringlog_base::SortedMap;
-use ringlog_cluster::{ClusterState, MirroredPartition, Omission, Phase};
+use ringlog_cluster::{
+    ClusterState, MirroredPartition, MirroredTopic, Omission, OmissionCause, OmittedSubject, Phase,
+};
 
 /// The subjects that stand for the whole mirror, for all its groups, and for all its ACLs.
 pub const MIRROR: &str = "mirror";
 pub const SOURCE: &str = "source";
-pub const GROUPS: &str = "groups";
-pub const ACLS: &str = "ACLs";
-pub const GROUP_SETTINGS: &str = "settings of groups";
-/// The topics and groups that the mirror's user may not see.
-pub const HIDDEN: &str = "hidden names";
-/// The subjects for which a list has no room.
-pub const UNLISTED: &str = "unlisted names";
+pub const GROUPS: &str = OmittedSubject::GROUPS;
+pub const ACLS: &str = OmittedSubject::ACLS;
+pub const GROUP_SETTINGS: &str = OmittedSubject::GROUP_SETTINGS;
+pub const HIDDEN: &str = OmittedSubject::HIDDEN;
+pub const UNLISTED: &str = OmittedSubject::UNLISTED;
 
 /// The error of a mirror whose supervisor hasn't finished a round.
 pub const NOT_COMPARED: &str = "it hasn't been compared with its source yet";
@@ -135,12 +135,13 @@ pub fn assess(cluster: &ClusterState, mirror: &str, facts: Facts<'_>) -> Coverag
             Subject::Topic(name) => (topics::subject(name), !has_copy(cluster, mirror, name)),
             _ => (subject.clone(), false),
         };
-        let omission = Omission { subject: name, why: text.clone() };
-        let is_omitted = lacks_copy || marked.contains(&omission);
-        let is_accepted = [&scope.accepted, facts.accepted].iter().any(|it| it.contains(&omission.subject));
-        let state = match (is_omitted, is_accepted) {
-            (true, true) => State::Accepted,
-            (true, false) => State::LeftOut,
+        let cause = marked.get(&(name.clone(), text.clone())).cloned();
+        let cause = cause.or_else(|| lacks_copy.then(|| OmissionCause::Reported(text.clone())));
+        let is_accepted = [&scope.accepted, facts.accepted].iter().any(|it| it.contains(&name));
+        let state = match &cause {
+            Some(_) if is_accepted => State::Accepted,
+            Some(OmissionCause::Deleted) => State::Stopped,
+            Some(_) => State::LeftOut,
             _ if text == NOT_COMPARED => State::Starting,
             _ => State::Unknown,
         };
@@ -148,8 +149,10 @@ pub fn assess(cluster: &ClusterState, mirror: &str, facts: Facts<'_>) -> Coverag
             State::Accepted => coverage.findings.note(subject, format!("accepted: {text}")),
             _ => coverage.findings.error(subject, text),
         }
-        coverage.raise(&omission.subject, state);
-        coverage.omissions.extend(is_omitted.then_some(omission));
+        coverage.raise(&name, state);
+        coverage
+            .omissions
+            .extend(cause.map(|cause| Omission { subject: OmittedSubject::from_name(&name), cause }));
     }
     if let Some(reports) = facts.reports {
         add_progress(cluster, mirror, reports, &mut coverage);
@@ -177,7 +180,7 @@ fn add_progress(cluster: &ClusterState, mirror: &str, reports: &Reports, coverag
     if !rules.groups.is_empty() {
         // Offsets are clamped to the ends of the copies.
         coverage.raise(GROUPS, general.max(worst.min(State::Behind)));
-        if cluster.mirror_scope(mirror).omissions.contains(&Omission::positions_pending()) {
+        if cluster.mirror_scope(mirror).omissions.contains(&Omission::POSITIONS_PENDING) {
             coverage.raise(GROUPS, State::Behind);
         }
     }
@@ -209,8 +212,12 @@ fn partition_state<'a>(
     }
 }
 
+fn copy_of<'a>(cluster: &'a ClusterState, mirror: &str, topic: &str) -> Option<&'a MirroredTopic> {
+    cluster.topic(topic).and_then(|it| cluster.mirrored(it.id)).filter(|it| it.mirror.as_str() == mirror)
+}
+
 fn has_copy(cluster: &ClusterState, mirror: &str, topic: &str) -> bool {
-    cluster.topic(topic).and_then(|it| cluster.mirrored(it.id)).is_some_and(|it| it.mirror.as_str() == mirror)
+    copy_of(cluster, mirror, topic).is_some()
 }
 
 /// Adds the omissions that the metadata has. They are still known when the source is gone, and after a restart.
@@ -220,19 +227,22 @@ pub fn recall(
     is_wanted: impl Fn(Subject<'_>) -> bool,
     found: &mut Findings,
 ) {
-    let pending = Omission::positions_pending();
-    for it in cluster.mirror_scope(mirror).omissions.iter().filter(|it| **it != pending) {
-        if is_wanted(Subject::of(&it.subject)) && !is_mended(cluster, mirror, it) {
-            found.left_out(&it.subject, &it.why);
+    for it in cluster.mirror_scope(mirror).omissions.iter().filter(|it| **it != Omission::POSITIONS_PENDING) {
+        if is_wanted(Subject::of(&it.subject.to_string())) && !is_mended(cluster, mirror, it) {
+            found.omit(it.clone());
         }
     }
 }
 
-/// Whether the omission concerns a topic that has got its copy since.
+/// Whether the omission concerns a topic that has got its copy since, or whose unwanted copy no longer follows.
 #[must_use]
 pub fn is_mended(cluster: &ClusterState, mirror: &str, omission: &Omission) -> bool {
-    omission.why != topics::RECREATED
-        && matches!(Subject::of(&omission.subject), Subject::Topic(name) if has_copy(cluster, mirror, name))
+    let OmittedSubject::Topic(name) = &omission.subject else { return false };
+    match omission.cause {
+        OmissionCause::Recreated => false,
+        OmissionCause::Deleted => !copy_of(cluster, mirror, name).is_some_and(|it| it.phase.follows_source()),
+        OmissionCause::PositionsPending | OmissionCause::Reported(_) => has_copy(cluster, mirror, name),
+    }
 }
 
 /// Reports the topics that have neither a copy, nor an error that says why.

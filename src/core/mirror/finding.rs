@@ -2,8 +2,8 @@
 
 use crate::coverage::UNLISTED;
 use ringlog_admin::Refusal;
-use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
-use ringlog_cluster::Omission;
+use ringlog_base::{ErrorCode, Order, SortedMap};
+use ringlog_cluster::{Omission, OmissionCause, OmittedSubject};
 use std::fmt::Display;
 
 /// The most findings in one list. A source can have any number of topics and groups.
@@ -15,7 +15,27 @@ const PARTITIONS_MAX: usize = 8;
 /// The longest text. It may quote names and messages of the source.
 pub(crate) const TEXT_BYTES_MAX: usize = 1024;
 
-pub(crate) const MORE_ERRORS: &str = "more topics, groups or ACLs have errors than can be listed";
+const MORE_ERRORS: &str = "more topics, groups or ACLs have errors than can be listed";
+
+pub(crate) const DELETED: &str = "the source has deleted the topic, or hides it from the mirror's user";
+
+/// The omission that stands for those without room in a list.
+pub(crate) fn unlisted() -> Omission {
+    Omission { subject: OmittedSubject::Unlisted, cause: OmissionCause::Reported(MORE_ERRORS.to_owned()) }
+}
+
+fn explain(cause: &OmissionCause) -> &str {
+    match cause {
+        OmissionCause::PositionsPending => {
+            "their positions haven't been copied since the reversal or the upgrade, so they may skip work"
+        }
+        OmissionCause::Recreated => {
+            "the source has a new topic of that name, and this cluster has only the old one"
+        }
+        OmissionCause::Deleted => DELETED,
+        OmissionCause::Reported(text) => text,
+    }
+}
 
 fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
@@ -76,8 +96,8 @@ pub struct Finding {
 pub struct Findings {
     /// Each finding with the partitions that it concerns.
     all: SortedMap<Finding, Vec<i32>>,
-    /// The errors that last until an operator acts.
-    omissions: SortedSet<Omission>,
+    /// The errors that last until an operator acts, by their subjects and texts.
+    omissions: SortedMap<(String, String), OmissionCause>,
     /// The number of findings without room in the list, and whether an error is among them.
     unlisted: usize,
     has_unlisted_error: bool,
@@ -91,13 +111,14 @@ impl Findings {
 
     /// Adds an error about something that won't be copied until an operator acts.
     pub fn left_out(&mut self, subject: impl Display, text: impl Into<String>) {
-        let (subject, why) = (shortened(subject.to_string()), shortened(text.into()));
-        self.error(&subject, &why);
-        let omission = match self.has_unlisted_error {
-            true => Omission { subject: UNLISTED.to_owned(), why: MORE_ERRORS.to_owned() },
-            false => Omission { subject, why },
-        };
-        self.omissions.insert(omission);
+        let subject = OmittedSubject::from_name(&shortened(subject.to_string()));
+        self.omit(Omission { subject, cause: OmissionCause::Reported(shortened(text.into())) });
+    }
+
+    pub fn omit(&mut self, omission: Omission) {
+        self.error(&omission.subject, explain(&omission.cause));
+        let Omission { subject, cause } = if self.has_unlisted_error { unlisted() } else { omission };
+        self.omissions.insert((subject.to_string(), explain(&cause).to_owned()), cause);
     }
 
     /// Adds an error, which is an omission if the problem won't pass by itself.
@@ -110,7 +131,7 @@ impl Findings {
         self.all.range(first..).next().is_some_and(|(it, _)| it.subject == subject)
     }
 
-    pub(crate) fn omissions(&self) -> &SortedSet<Omission> {
+    pub(crate) fn omissions(&self) -> &SortedMap<(String, String), OmissionCause> {
         &self.omissions
     }
 

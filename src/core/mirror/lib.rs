@@ -8,7 +8,7 @@
 //! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `tiering` | whether a copy is tiered |
-//! | `offsets`, `holdback` | which offsets of groups may be stored here, and when |
+//! | `offsets`, `holdback`, `absences` | which offsets of groups may be stored or deleted here, and when |
 //! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
 //! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
@@ -16,6 +16,7 @@
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
 
+pub mod absences;
 pub mod acls;
 mod backlogs;
 pub mod call;

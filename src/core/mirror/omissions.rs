@@ -1,11 +1,11 @@
 //! Keeps the list of a mirror's omissions from round to round. An entry leaves only on evidence, because the list
 //! matters most when the source is failing.
 
-use crate::coverage::{ACLS, Coverage, GROUP_SETTINGS, GROUPS, State, Subject, UNLISTED};
-use crate::finding::MORE_ERRORS;
+use crate::coverage::{ACLS, Coverage, GROUP_SETTINGS, GROUPS, State, Subject};
+use crate::finding::unlisted;
 use crate::{Finding, Findings, SourceView};
-use ringlog_base::{SortedMap, SortedSet};
-use ringlog_cluster::{ClusterState, OMISSIONS_MAX, Omission};
+use ringlog_base::{SortedMap, SortedSet, TopicId};
+use ringlog_cluster::{ClusterState, OMISSIONS_MAX, Omission, OmissionCause, OmittedSubject};
 use std::time::Duration;
 
 /// An error about groups or ACLs counts as an omission after this time. A source often fails in parts, and the errors of its
@@ -30,22 +30,47 @@ pub fn is_comparable(cluster: &ClusterState, mirror: &str, source: &SourceView) 
     open().all(|(_, it)| it.phase.is_fetching()) && (gone == 0 || 2 * gone < open().count())
 }
 
+/// Reports the copies whose topics the source has deleted, so that no failover brings them back unasked. `source` has all
+/// topics. A source without any has more likely lost its metadata, and then the copies are all that is left.
+pub fn find_deleted(cluster: &ClusterState, topics: &[TopicId], source: &SourceView, found: &mut Findings) {
+    if source.topics.values().all(|it| it.is_internal) {
+        return;
+    }
+    for topic in topics.iter().filter_map(|id| cluster.topic_by_id(*id)) {
+        if source.named(&topic.name).is_none() {
+            let subject = OmittedSubject::Topic(topic.name.to_string());
+            found.omit(Omission { subject, cause: OmissionCause::Deleted });
+        }
+    }
+}
+
+/// The subjects of the topics that were taken for deleted, and that the source shows again.
+#[must_use]
+pub fn find_returned(known: &[Omission], source: &SourceView) -> Vec<String> {
+    let is_back = |it: &&Omission| match (&it.subject, &it.cause) {
+        (OmittedSubject::Topic(name), OmissionCause::Deleted) => source.named(name).is_some(),
+        _ => false,
+    };
+    known.iter().filter(is_back).map(|it| it.subject.to_string()).collect()
+}
+
 /// The next list, which has one entry for each subject.
 #[must_use]
 pub fn revise(known: &[Omission], round: &Coverage, evidence: &RoundEvidence) -> Vec<Omission> {
     let has_failed = |subject: &str| round.states.get(subject).is_some_and(|it| *it > State::Accepted);
-    let stays = |Omission { subject, .. }: &&Omission| {
+    let stays = |omission: &&Omission| {
+        let subject = &omission.subject.to_string();
         let is_seen = evidence.is_conclusive && !has_failed(Subject::of(subject).class());
         has_failed(subject) || !is_seen && !evidence.settled.contains(subject)
     };
     let mut all = SortedMap::new();
     for omission in round.omissions.iter().chain(known.iter().filter(stays)) {
-        all.entry(&omission.subject).or_insert(omission);
+        all.entry(omission.subject.to_string()).or_insert(omission);
     }
     let mut all = Vec::from_iter(all.into_values().cloned());
     if all.len() > OMISSIONS_MAX {
         all.truncate(OMISSIONS_MAX - 1);
-        all.push(Omission { subject: UNLISTED.to_owned(), why: MORE_ERRORS.to_owned() });
+        all.push(unlisted());
     }
     all
 }
@@ -113,7 +138,10 @@ mod tests {
         let accepted = Vec::from_iter(names.iter().map(String::as_str));
         let all = round(&accepted[..1000], |found| names.iter().for_each(|it| found.left_out(it, "moved")));
         assert!(all.findings.has_error());
-        assert_eq!(revise(&[], &all, &RoundEvidence::default()).pop().unwrap().subject, UNLISTED);
+        assert_eq!(
+            revise(&[], &all, &RoundEvidence::default()).pop().unwrap().subject,
+            OmittedSubject::Unlisted
+        );
     }
 
     #[test]

@@ -147,6 +147,32 @@ fn obstacles(report: &PartitionReport, source_end: Offset, evidence: &Evidence<'
     found
 }
 
+/// The topics that the source still serves, so that they can be promoted. After a failover both clusters would take their
+/// writes. `ends` has the source's answers. `reports` count as well if the source was too slow to answer this broker.
+#[must_use]
+pub fn find_served<'a>(
+    cluster: &'a ClusterState,
+    topics: &[TopicId],
+    ends: Option<&SourceEnds>,
+    reports: &Reports,
+) -> Vec<&'a str> {
+    let is_answered = |key: TopicPartition| match ends {
+        Some(ends) => ends.contains_key(&key),
+        None => {
+            reports.get(&key).is_some_and(|it| it.problem.is_none() && it.source_end >= 0 && it.lag_ms == 0)
+        }
+    };
+    let served = |id: &TopicId| {
+        let (topic, mirrored) = cluster.topic_by_id(*id).zip(cluster.mirrored(*id))?;
+        // Only a failover can take over a topic that has stopped, or whose promotion is stuck.
+        let can_promote =
+            mirrored.phase.follows_source() && mirrored.partitions.iter().all(|it| it.stop.is_none());
+        (can_promote && partitions(cluster, &[*id]).any(|(_, key, _)| is_answered(key)))
+            .then(|| topic.name.as_str())
+    };
+    topics.iter().filter_map(served).collect()
+}
+
 /// Describes what these topics may lack if they fail over now.
 pub fn find_losses(cluster: &ClusterState, topics: &[TopicId], reports: &Reports, findings: &mut Findings) {
     for (topic, key, partition) in partitions(cluster, topics) {
@@ -169,6 +195,9 @@ pub fn find_losses(cluster: &ClusterState, topics: &[TopicId], reports: &Reports
             ));
         }
         note(match u64::try_from(report.lag_ms) {
+            Err(_) if report.log_end > 0 => {
+                format!("records of the source from offset {} on may be missing", report.log_end)
+            }
             Err(_) => "all records of the source may be missing".to_owned(),
             // Whole seconds let the partitions of a topic share the finding.
             Ok(ms) => {

@@ -81,9 +81,7 @@ impl SourceShare<'_> {
             return Some(MirroredStart::Initial(end));
         }
         if start_offset < 0 {
-            // Ringlog 0.3.0 also answers -1 while its brokers fail, which must not replace a position before a failover.
-            let is_certain = self.starts_at_end == Some(false) && (self.is_kafka || self.is_promoting);
-            return Some(if is_certain {
+            return Some(if self.starts_at_end == Some(false) {
                 MirroredStart::At(NOT_STARTED)
             } else {
                 MirroredStart::Initial(NOT_STARTED)
@@ -93,6 +91,13 @@ impl SourceShare<'_> {
         if self.is_promoting && (0..end - start).contains(&lag) {
             let text = format!(
                 "the records of {topic} that it has finished beyond its start offsets are delivered again here"
+            );
+            findings.note(subject(self.name), text);
+        }
+        if position.details.parked > 0 {
+            let text = format!(
+                "its parked records of {topic} count as finished here; release them at the source, or give the group a \
+                 dead-letter topic"
             );
             findings.note(subject(self.name), text);
         }

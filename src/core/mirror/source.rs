@@ -1,6 +1,7 @@
 //! The source's brokers, topics and leaders, from one Metadata response.
 
 use crate::Problem;
+use crate::finding::DELETED;
 use ringlog_admin::topology::{Addresses, Leader, TopicView, Topology};
 use ringlog_base::{ErrorCode, SortedMap, TopicId, TopicPartition};
 use ringlog_wire::Str;
@@ -23,15 +24,18 @@ impl From<MetadataResponse> for SourceView {
 }
 
 impl SourceView {
+    /// The source's topic of this name, whatever its ID.
+    pub(crate) fn named(&self, name: &str) -> Option<&TopicView> {
+        self.topics.get(name).filter(|it| it.error != ErrorCode::UnknownTopicOrPartition.code())
+    }
+
     /// Finds the topic that was copied under this name and ID.
     ///
     /// # Errors
     /// The source doesn't show that topic now.
     pub fn topic(&self, name: &str, id: TopicId) -> Result<&TopicView, Problem> {
-        match self.topics.get(name).filter(|it| it.error != ErrorCode::UnknownTopicOrPartition.code()) {
-            None => {
-                Err(Problem::stop("the source has deleted the topic, or hides it from the mirror's user"))
-            }
+        match self.named(name) {
+            None => Err(Problem::stop(DELETED)),
             Some(topic) if topic.error != 0 => Err(Problem::of_code(topic.error)),
             Some(topic) if topic.id != id => Err(Problem::stop(format!(
                 "the source has deleted the topic and created it again (ID {} instead of {id}). The old records are now only \

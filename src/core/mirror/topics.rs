@@ -5,15 +5,14 @@ use crate::reversal::is_successor;
 use ringlog_admin::settings::{Resource, Setting, value_of};
 use ringlog_admin::topology::TopicView;
 use ringlog_base::{Offset, SortedMap, plural};
-use ringlog_cluster::{ClusterState, Mirror, SourceTopic, Topic, is_followed_setting};
+use ringlog_cluster::{
+    ClusterState, Mirror, Omission, OmissionCause, OmittedSubject, SourceTopic, Topic, is_followed_setting,
+};
 use ringlog_conf::topic::{check_value, normalize};
 use ringlog_wire::Str;
 
 pub const ENDED: &str = "the mirror was promoted as a whole, and copies nothing more; delete it when its source is out of use, \
                          or to begin again";
-
-pub(crate) const RECREATED: &str =
-    "the source has a new topic of that name, and this cluster has only the old one";
 
 const MIN_ISR: &str = "min.insync.replicas";
 
@@ -43,7 +42,10 @@ pub fn is_followed(
     let mirrored = cluster.topic(name).and_then(|local| Some((local, cluster.mirrored(local.id)?)));
     if let Some((local, mirrored)) = mirrored.filter(|(_, it)| it.mirror == mirror.name) {
         if mirrored.phase.follows_source() && topic.error == 0 && local.id != topic.id {
-            findings.left_out(subject(name), RECREATED);
+            findings.omit(Omission {
+                subject: OmittedSubject::Topic(name.to_owned()),
+                cause: OmissionCause::Recreated,
+            });
         }
         return local.id == topic.id && topic.error == 0 && mirrored.phase.is_fetching();
     }

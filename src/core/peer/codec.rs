@@ -147,6 +147,7 @@ enums! {
         7 Outline { epochs },
         8 Rewind { log_ends },
         9 Findings { mirror },
+        24 Raise { is_final, log_starts },
     }
 }
 

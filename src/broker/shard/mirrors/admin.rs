@@ -7,15 +7,15 @@ use super::source::Source;
 use super::survey::Among;
 use super::{calls, inspection, plan, promoter, survey};
 use ringlog_admin::mirrors::Action;
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, TopicId, plural};
 use ringlog_cluster::{
     Command, CommandError, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Omission, Phase, decide,
 };
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Facts, State, Subject};
 use ringlog_mirror::offsets::{CopiedEnds, Stored};
-use ringlog_mirror::promotion::{self, Stillness};
-use ringlog_mirror::{Finding, Findings, Problem, holdback, request, status, topics};
+use ringlog_mirror::promotion::{self, SourceEnds, Stillness};
+use ringlog_mirror::{Finding, Findings, Problem, holdback, omissions, request, status, topics};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::generated::alter_mirror_response::ActionFinding;
 use ringlog_wire::generated::{
@@ -26,6 +26,9 @@ use std::time::Duration;
 
 /// The longest time for which a dry run watches the source.
 const QUIET_MS_MAX: i32 = 30_000;
+
+/// How long a failover waits for a sign of life from the source.
+const SOURCE_WAIT: Duration = Duration::from_secs(5);
 
 /// A request in progress.
 struct Job<'a> {
@@ -113,7 +116,11 @@ impl Job<'_> {
         let accepted = &Vec::from_iter(named.chain(subjects.clone()));
         let facts = Facts { found: std::mem::take(&mut self.findings), reports: None, accepted };
         let coverage = coverage::assess(&cluster, &mirror, facts);
-        self.response.left_out = coverage.subjects(State::LeftOut).map(Into::into).collect();
+        self.response.left_out = [State::LeftOut, State::Stopped]
+            .iter()
+            .flat_map(|it| coverage.subjects(*it))
+            .map(Into::into)
+            .collect();
         self.findings = coverage.findings;
         let can_store = cluster.metadata_version() >= MetadataVersion::V0_4;
         let can_accept = can_store || action == Action::Failover;
@@ -206,7 +213,7 @@ impl Job<'_> {
                 }
             }
             Action::Failover => {
-                let (reports, cluster) = (self.find_losses(&ids).await, self.node.view().read());
+                let (reports, cluster) = (self.find_losses(&mirror, &ids).await, self.node.view().read());
                 for (id, _, ends) in &mut topics {
                     let partitions = promotion::partitions(&cluster, std::slice::from_ref(id));
                     ends.extend(
@@ -226,12 +233,40 @@ impl Job<'_> {
         Ok(commands)
     }
 
-    /// Finds what a failover of these topics would lack. Only omissions are errors, because the source is expected to fail.
-    async fn find_losses(&mut self, topics: &[TopicId]) -> Reports {
-        let AlterMirrorRequest { name, topics: named, .. } = self.request;
+    /// Asks a source that should be gone for its topics. Returns the end offsets that it names, or `None` if it has neither
+    /// answered nor failed in time.
+    async fn ask_for_life(&mut self, mirror: &Mirror, topics: &[TopicId]) -> Option<SourceEnds> {
+        let (node, mut source, mut ends) = (self.node, Source::new(self.node, mirror), SourceEnds::new());
+        let ask = async {
+            let Ok(view) = source.view(None, None).await else { return };
+            let mut following = topics.to_vec();
+            following
+                .retain(|id| node.view().read().mirrored(*id).is_some_and(|it| it.phase.follows_source()));
+            omissions::find_deleted(&node.view().read(), &following, &view, &mut self.findings);
+            ends = source.ends_of(&view, &following).await;
+        };
+        node.within(SOURCE_WAIT, ask).await.then_some(ends)
+    }
+
+    /// Finds what a failover of these topics would lack, and whether the source still serves them. Apart from that only
+    /// omissions are errors, because the source is expected to fail.
+    async fn find_losses(&mut self, mirror: &Mirror, topics: &[TopicId]) -> Reports {
+        let AlterMirrorRequest { name, topics: named, is_forced, .. } = self.request;
+        let ends = if topics.is_empty() { None } else { self.ask_for_life(mirror, topics).await };
         let ((reports, found), cluster) = (calls::gather(self.node, name).await, self.node.view().read());
-        let is_wanted = |subject: Subject<'_>| {
-            !topics.is_empty() && (named.is_empty() || !matches!(subject, Subject::Topic(_)))
+        if let served @ [first, ..] = &promotion::find_served(&cluster, topics, ends.as_ref(), &reports)[..] {
+            let alive = format!("it is alive, and serves {}, such as {first}", plural(served.len(), "topic"));
+            match is_forced {
+                true => self.findings.note(coverage::SOURCE, format!("{alive}; both clusters take writes afterwards")),
+                false => self.findings.error(
+                    coverage::SOURCE,
+                    format!("{alive}. Use `ringlog mirror promote`, or add --force to let both clusters take writes"),
+                ),
+            }
+        }
+        let is_wanted = |subject: Subject<'_>| match subject {
+            Subject::Topic(topic) if !named.is_empty() => named.iter().any(|it| it.as_str() == topic),
+            _ => !topics.is_empty(),
         };
         coverage::recall(&cluster, name, is_wanted, &mut self.findings);
         if cluster.metadata_version() < MetadataVersion::V0_4 {
@@ -239,18 +274,17 @@ impl Job<'_> {
             self.findings.note(coverage::MIRROR, text);
         }
         let stored = &cluster.mirror_scope(name).omissions;
-        let pending = Omission::positions_pending();
-        if !topics.is_empty() && stored.contains(&pending) {
-            self.findings.left_out(pending.subject, pending.why);
+        if !topics.is_empty() && stored.contains(&Omission::POSITIONS_PENDING) {
+            self.findings.omit(Omission::POSITIONS_PENDING);
         }
         let others = found.into_iter().filter(|it| {
             (it.is_error || it.subject == coverage::GROUPS)
-                && !stored.iter().any(|known| known.subject == it.subject)
+                && !stored.iter().any(|known| known.subject.to_string() == it.subject)
         });
         self.findings.extend(others.map(|it| Finding { is_error: false, ..it }));
         promotion::find_losses(&cluster, topics, &reports, &mut self.findings);
         if !topics.is_empty() {
-            holdback::find_unfinished_reversal(&cluster, name, &reports, &mut self.findings);
+            holdback::find_unfinished_backlog(&cluster, name, &reports, &mut self.findings);
         }
         reports
     }

@@ -1,6 +1,6 @@
 //! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
 
-use super::{group_settings, share_groups};
+use super::{group_settings, log_starts, share_groups};
 use ringlog_base::memory::Holder;
 use ringlog_base::{
     Call, ErrorCode, NodeId, Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all,
@@ -46,7 +46,7 @@ pub(super) async fn call(node: &NodeContext, broker: NodeId, call: MirrorCall) -
 }
 
 /// Calls all brokers that are in service, and merges the replies that come. A silent supervisor is a finding.
-async fn call_all(node: &NodeContext, request: MirrorCall) -> MirrorReply {
+pub(super) async fn call_all(node: &NodeContext, request: MirrorCall) -> MirrorReply {
     let brokers: Vec<NodeId> =
         node.view().read().brokers().filter(|(_, it)| !it.fenced).map(|(id, _)| id).collect();
     let replies = join_all(brokers.iter().map(|broker| call(node, *broker, request.clone()))).await;
@@ -68,7 +68,7 @@ pub(super) async fn keep(node: &NodeContext, mirror: &Str) -> (Stored, bool) {
     (stored, are_all(node, &all.coordinators))
 }
 
-fn are_all(node: &NodeContext, coordinators: &[TopicPartition]) -> bool {
+pub(super) fn are_all(node: &NodeContext, coordinators: &[TopicPartition]) -> bool {
     let expected = node.view().read().topic(OFFSETS_TOPIC).map_or(0, |topic| topic.partitions.len());
     SortedSet::from_iter(coordinators.iter().copied()).len() == expected
 }
@@ -132,6 +132,9 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
             all = share_groups::store_here(node, is_final, &groups).await
         }
         MirrorCall::Rewind { log_ends } => all.coordinators = rewind_here(node, log_ends).await,
+        MirrorCall::Raise { is_final, log_starts } => {
+            all = log_starts::raise_here(node, is_final, log_starts).await
+        }
         MirrorCall::ListShares => all = share_groups::list_here(node).await,
         MirrorCall::FindMoved { groups } => all = group_settings::find_moved(node, &groups).await,
         MirrorCall::Outline { epochs } => {

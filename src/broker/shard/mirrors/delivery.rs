@@ -6,6 +6,7 @@ use super::source::Source;
 use super::{calls, share_groups};
 use ringlog_admin::{api, transactions};
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
+use ringlog_mirror::absences::Absences;
 use ringlog_mirror::coverage::GROUPS;
 use ringlog_mirror::holdback::{Holdback, Positions, Release};
 use ringlog_mirror::{Findings, Problem, SourceView};
@@ -31,6 +32,7 @@ struct Holding<'a> {
     mirror: &'a Str,
     view: &'a SourceView,
     holdback: &'a mut Holdback,
+    absences: &'a mut Absences,
     /// Whether the coordinators have listed all positions that exist here. Otherwise no position counts as a first one.
     knows_stored: bool,
 }
@@ -43,10 +45,13 @@ impl<'a> Delivery<'a> {
     pub(super) fn regular(
         mirror: &'a Str,
         view: &'a SourceView,
-        holdback: &'a mut Holdback,
+        (holdback, absences): (&'a mut Holdback, &'a mut Absences),
         knows_stored: bool,
     ) -> Self {
-        Delivery { round: Round::Regular, holding: Some(Holding { mirror, view, holdback, knows_stored }) }
+        Delivery {
+            round: Round::Regular,
+            holding: Some(Holding { mirror, view, holdback, absences, knows_stored }),
+        }
     }
 
     pub(super) fn round(&self) -> Round {
@@ -60,7 +65,8 @@ impl<'a> Delivery<'a> {
         (mut positions, stored): (Positions, Option<SortedSet<(Str, TopicPartition)>>),
         findings: &mut Findings,
     ) {
-        if let Some(Holding { holdback, knows_stored, .. }) = &mut self.holding {
+        if let Some(Holding { holdback, absences, knows_stored, .. }) = &mut self.holding {
+            absences.withhold(&mut positions);
             let stored = stored.filter(|_| *knows_stored);
             let is_first =
                 |group: &Str, key| stored.as_ref().is_some_and(|it| !it.contains(&(group.clone(), key)));

@@ -6,6 +6,7 @@ use super::{calls, share_groups};
 use ringlog_admin::{CoordinatorType, Failure, cluster, groups};
 use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
+use ringlog_mirror::absences::Listed;
 use ringlog_mirror::call::GroupOffsets;
 use ringlog_mirror::holdback::Positions;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, explain_refusal, subject};
@@ -27,6 +28,8 @@ pub(super) struct SourceGroup {
     pub(super) kind: Str,
     pub(super) coordinator: i32,
     pub(super) has_members: bool,
+    /// False if only its copied offsets here speak of it.
+    is_listed: bool,
     /// The partitions in which it has a copied offset.
     stored: Vec<TopicPartition>,
 }
@@ -34,6 +37,11 @@ pub(super) struct SourceGroup {
 impl SourceGroup {
     pub(super) fn is(&self, kind: groups::GroupType) -> bool {
         self.kind.eq_ignore_ascii_case(kind.name())
+    }
+
+    pub(super) fn listing(&self) -> Option<(Str, Listed)> {
+        let listed = Listed { is_share: self.is(groups::GroupType::Share), has_members: self.has_members };
+        self.is_listed.then(|| (self.name.clone(), listed))
     }
 }
 
@@ -77,6 +85,7 @@ pub(super) async fn list(
                 kind: group_type.detached(),
                 coordinator,
                 has_members,
+                is_listed: true,
                 stored,
             });
         }
@@ -87,7 +96,14 @@ pub(super) async fn list(
         match source.run(None, &cluster::find_coordinator(CoordinatorType::Group, &name)).await {
             Ok((coordinator, _)) => drop(found.insert(
                 name.clone(),
-                SourceGroup { name, kind: Str::EMPTY, coordinator, has_members: false, stored },
+                SourceGroup {
+                    name,
+                    kind: Str::EMPTY,
+                    coordinator,
+                    has_members: false,
+                    is_listed: false,
+                    stored,
+                },
             )),
             Err(problem) => {
                 findings.error("groups", problem.text);

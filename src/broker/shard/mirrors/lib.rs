@@ -9,6 +9,7 @@
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
 //! | `standby` | another broker supervises while that broker can't reach the source |
 //! | `survey`, `hidden`, `groups`, `group_settings`, `share_groups`, `delivery` | one round of that work |
+//! | `log_starts` | raises copied offsets that lie before their logs |
 //! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
 //! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
 //! | `admin`, `plan`, `inspection` | the requests of administrators, and the check before a mirror is created |
@@ -27,6 +28,7 @@ mod groups;
 mod hidden;
 mod inspection;
 mod link;
+mod log_starts;
 mod plan;
 mod promoter;
 mod reversal;

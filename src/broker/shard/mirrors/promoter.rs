@@ -1,13 +1,13 @@
 //! Takes the topics of a mirror from `Promoting` through `Closing` to `Promoted`. Each step starts from the metadata, so
 //! another broker can go on after a crash.
 
-use super::calls;
 use super::groups::Round;
 use super::source::Source;
 use super::supervisor::Supervisor;
 use super::survey::Among;
+use super::{calls, log_starts};
 use ringlog_admin::transactions;
-use ringlog_base::{PartitionIndex, ProducerId, SortedMap, TopicId, TopicPartition};
+use ringlog_base::{PartitionIndex, ProducerId, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_cluster::{MirrorCommand, Phase};
 use ringlog_mirror::call::{MirrorCall, Reports};
 use ringlog_mirror::offsets::CopiedEnds;
@@ -21,6 +21,9 @@ use std::time::Duration;
 /// The pause between two looks at a source that isn't ready, and at topics that are closing.
 const SOURCE_PAUSE: Duration = Duration::from_millis(200);
 const CLOSING_PAUSE: Duration = Duration::from_millis(50);
+
+/// A failover waits this long for the coordinators that have to raise offsets. One that is offline must not keep producers out.
+const RAISE_WAIT: Duration = Duration::from_secs(20);
 
 /// What one look at the source and at the copy has shown.
 pub(super) struct Observation {
@@ -216,6 +219,21 @@ async fn rewind(node: &NodeContext, topics: &[TopicId], reports: &Reports) -> bo
     calls::ask_coordinators(node, MirrorCall::Rewind { log_ends }).await.is_ok()
 }
 
+/// Raises the offsets of groups to the starts of these logs for the last time. After `RAISE_WAIT`, that goes on in the
+/// background.
+async fn raise_offsets(supervisor: &Rc<Supervisor>, node: &Rc<NodeContext>, mut topics: Vec<TopicId>) {
+    let (supervisor, own) = (supervisor.clone(), node.clone());
+    let mut raising = Box::pin(async move {
+        while !supervisor.is_ended() && !log_starts::raise(&own, &topics, true, &mut SortedSet::new()).await {
+            own.world().sleep(SOURCE_PAUSE).await;
+            topics.retain(|id| own.view().read().mirrored(*id).is_some_and(|it| !it.phase.follows_source()));
+        }
+    });
+    if !node.within(RAISE_WAIT, &mut raising).await {
+        node.world().spawn(raising);
+    }
+}
+
 /// Makes each topic that fails over writable as soon as it is ready. The task is separate, so that it never waits for
 /// the source.
 async fn finish_failovers(supervisor: Rc<Supervisor>, node: Rc<NodeContext>) {
@@ -231,9 +249,11 @@ async fn finish_failovers(supervisor: Rc<Supervisor>, node: Rc<NodeContext>) {
         topics.retain(|id| is_settled(&node, std::slice::from_ref(id), &reports));
         let reversed = Vec::from_iter(topics.extract_if(.., |id| node.view().read().reversal(*id).is_some()));
         if !topics.is_empty() {
+            raise_offsets(&supervisor, &node, topics.clone()).await;
             open(&supervisor, topics, true).await;
         }
         if !reversed.is_empty() && rewind(&node, &reversed, &reports).await {
+            raise_offsets(&supervisor, &node, reversed.clone()).await;
             open(&supervisor, reversed, true).await;
         }
         node.world().sleep(CLOSING_PAUSE).await;

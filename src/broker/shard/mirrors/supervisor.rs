@@ -8,13 +8,14 @@ use super::hidden::HiddenTopics;
 use super::promoter::Promoter;
 use super::source::Source;
 use super::survey::Among;
-use super::{calls, standby, survey};
+use super::{calls, log_starts, standby, survey};
 use ringlog_base::notify::Notify;
-use ringlog_base::{SortedMap, TopicId};
+use ringlog_base::{SortedMap, SortedSet, TopicId, plural};
 use ringlog_cluster::{
     ClusterState, Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
 };
 use ringlog_metrics::condition::Condition;
+use ringlog_mirror::absences::Absences;
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Coverage, Facts, State};
 use ringlog_mirror::holdback::{Holdback, is_reversing};
@@ -58,6 +59,9 @@ struct Earlier {
     hidden: HiddenTopics,
     log_ends: SourceEnds,
     holdback: Holdback,
+    /// The groups whose offsets were raised to the starts of their logs while newer positions have waited.
+    raised: SortedSet<Str>,
+    absences: Absences,
     /// The leaders' reports, until the round has been assessed.
     reports: Option<Reports>,
 }
@@ -136,7 +140,7 @@ impl Supervisor {
     pub(super) fn conditions(&self) -> Vec<Condition> {
         let fault = |Finding { subject, text, .. }: Finding| Condition::MirrorFault {
             mirror: self.mirror.name.to_string(),
-            is_stop: self.states.borrow().get(&subject) == Some(&State::LeftOut),
+            is_stop: self.states.borrow().get(&subject) >= Some(&State::Stopped),
             subject,
             why: text,
         };
@@ -225,7 +229,7 @@ impl Supervisor {
     async fn store_omissions(&self, round: &Coverage, selection: &Selection, mut evidence: RoundEvidence) {
         let (mirror, selection) = (self.mirror.name.clone(), selection.clone());
         let known = self.node.view().read().mirror_scope(&mirror).omissions.clone();
-        let mut subjects = Vec::from_iter(known.iter().map(|it| it.subject.clone()));
+        let mut subjects = Vec::from_iter(known.iter().map(|it| it.subject.to_string()));
         if !subjects.is_empty() {
             let unselected = move || {
                 subjects.retain(|it| !selection.has_subject(it));
@@ -236,7 +240,8 @@ impl Supervisor {
         let mut omissions = omissions::revise(&known, round, &evidence);
         omissions.retain(|it| !coverage::is_mended(&self.node.view().read(), &mirror, it));
         if omissions != known && self.node.view().read().metadata_version() >= MetadataVersion::V0_4 {
-            self.command(vec![MirrorCommand::NoteOmissions { mirror, omissions }]).await;
+            let is_coded = self.node.view().read().codes_omissions();
+            self.command(vec![MirrorCommand::NoteOmissions { mirror, omissions, is_coded }]).await;
         }
     }
 
@@ -265,29 +270,57 @@ impl Supervisor {
         }
     }
 
+    /// Stores the waiting positions if the copy has caught up. Otherwise keeps the older positions within their logs.
+    async fn release_positions(&self, earlier: &mut Earlier, findings: &mut Findings) {
+        delivery::release(&self.node, &self.mirror.name, &mut earlier.holdback, findings).await;
+        if !earlier.holdback.is_waiting() {
+            return earlier.raised.clear();
+        }
+        log_starts::raise(&self.node, &self.topics(Phase::follows_source), false, &mut earlier.raised).await;
+        if let Some(first) = earlier.raised.first() {
+            let text = format!(
+                "the source has deleted records after the positions of {}, such as group {first}; they go on at the \
+                 log's start, and the copy may lack the results of the deleted records",
+                plural(earlier.raised.len(), "group")
+            );
+            findings.note(coverage::GROUPS, text);
+        }
+    }
+
     async fn round(
         &self,
         source: &mut Source,
         (selection, earlier): (&Selection, &mut Earlier),
         findings: &mut Findings,
     ) -> Result<RoundEvidence, Problem> {
-        let (mirror, holdback) = (&self.mirror.name, &mut earlier.holdback);
-        delivery::release(&self.node, mirror, holdback, findings).await;
+        self.release_positions(earlier, findings).await;
+        let (mirror, holdback, absences) = (&self.mirror.name, &mut earlier.holdback, &mut earlier.absences);
         // Only an attempt to store positions shows which groups are refused here.
         let stores = !holdback.is_waiting();
         let (stored, knows_stored) = calls::keep(&self.node, mirror).await;
+        let following = self.topics(Phase::follows_source);
         let view = self.follow_topics(source, selection, Among::All(&mut earlier.hidden), findings).await?;
         let (reports, _) = calls::gather(&self.node, &self.mirror.name).await;
         let fetching = self.topics(Phase::is_fetching);
         self.note_tombstones(&fetching, &reports).await;
         let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
         let is_conclusive = stores && omissions::is_comparable(&self.node.view().read(), mirror, &view);
-        let mut evidence = RoundEvidence { is_conclusive, ..RoundEvidence::default() };
+        let returned =
+            omissions::find_returned(&self.node.view().read().mirror_scope(mirror).omissions, &view);
+        let mut evidence = RoundEvidence { is_conclusive, settled: returned.into_iter().collect() };
+        omissions::find_deleted(&self.node.view().read(), &following, &view, findings);
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
             let knows_stored = knows_stored && !is_reversing(&self.node.view().read(), &fetching, &reports);
-            let delivery = Delivery::regular(mirror, &view, holdback, knows_stored);
+            let (now, retention) = (self.node.world().mono(), self.node.conf().groups.offsets_retention);
+            absences.begin_round(
+                listed.iter().filter_map(groups::SourceGroup::listing).collect(),
+                now,
+                retention,
+            );
+            let delivery = Delivery::regular(mirror, &view, (holdback, absences), knows_stored);
             let copied = groups::copy(source, (&view, selection), listed, (&ends, delivery), findings).await;
+            absences.report(findings);
             evidence.settled.extend(copied.iter().filter(|_| stores).map(|name| offsets::subject(name)));
         }
         let watermarks = source.ends_of(&view, &fetching).await;

@@ -16,6 +16,7 @@ pub struct AlterMirrorRequest {
     pub quiet_ms: i32,
     pub deletes_topics: bool,
     pub cuts_digest: i64,
+    pub is_forced: bool,
 }
 
 impl Decode for AlterMirrorRequest {
@@ -39,6 +40,7 @@ impl Decode for AlterMirrorRequest {
             match tag {
                 0 => out.accepted = array(r, flexible, |r| Ok(r.string(flexible)?))?,
                 10 => out.cuts_digest = r.i64()?,
+                25 => out.is_forced = r.bool()?,
                 _ => return Ok(false),
             }
             Ok(true)
@@ -63,7 +65,11 @@ impl Encode for AlterMirrorRequest {
         w.i32(self.timeout_ms);
         w.i32(self.quiet_ms);
         w.bool(self.deletes_topics);
-        w.uvarint(u32::from(!self.accepted.is_empty()) + u32::from(self.cuts_digest != 0));
+        w.uvarint(
+            u32::from(!self.accepted.is_empty())
+                + u32::from(self.cuts_digest != 0)
+                + u32::from(self.is_forced),
+        );
         if !self.accepted.is_empty() {
             w.tagged_field(0, |w| {
                 w.array_len(Some(self.accepted.len()), flexible);
@@ -76,6 +82,12 @@ impl Encode for AlterMirrorRequest {
         if self.cuts_digest != 0 {
             w.tagged_field(10, |w| {
                 w.i64(self.cuts_digest);
+                Ok(())
+            })?;
+        }
+        if self.is_forced {
+            w.tagged_field(25, |w| {
+                w.bool(self.is_forced);
                 Ok(())
             })?;
         }

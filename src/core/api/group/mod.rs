@@ -105,6 +105,7 @@ fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
         | GroupOp::CommitInTransaction { .. }
         | GroupOp::CommitMirrored { .. }
         | GroupOp::Rewind(_)
+        | GroupOp::RaiseMirrored { .. }
         | GroupOp::KeepMirrored(_)
         | GroupOp::ListMirroredShares
         | GroupOp::FindMoved(_)

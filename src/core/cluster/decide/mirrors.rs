@@ -2,12 +2,12 @@
 
 use super::{Decided, refuse, reversal, topics};
 use crate::mirror::{
-    EPOCH_LEAD, Mirror, MirrorCommand, MirrorScope, MirroredPartition, MirroredTopic, OMISSIONS_MAX, Phase,
-    SourceTopic, is_followed_setting,
+    EPOCH_LEAD, Mirror, MirrorCommand, MirrorScope, MirroredPartition, MirroredTopic, Phase, SourceTopic,
+    is_followed_setting,
 };
 use crate::{
-    ClusterState, CommandError, CommandOutcome, MetadataRecord, MetadataVersion, NewTopic, PartitionEntry,
-    Topic,
+    ClusterState, CommandError, CommandOutcome, MetadataRecord, MetadataVersion, NewTopic, OMISSIONS_MAX,
+    Omission, OmittedSubject, PartitionEntry, Topic,
 };
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, SortedMap, SortedSet, TopicId,
@@ -38,7 +38,7 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
             records
         }
         MirrorCommand::Accept { mirror, subjects } => accept(state, &mirror, &subjects)?,
-        MirrorCommand::NoteOmissions { mirror, omissions } => {
+        MirrorCommand::NoteOmissions { mirror, omissions, .. } => {
             change_scope(state, &find_mirror(state, &mirror)?.name, |it| it.omissions = omissions)
         }
         MirrorCommand::Delete { name, deletes_topics } => delete(state, name, deletes_topics)?,
@@ -146,10 +146,10 @@ pub(super) fn change_scope(
     name: &Str,
     change: impl FnOnce(&mut MirrorScope),
 ) -> Vec<MetadataRecord> {
-    let mut scope = Box::new(state.mirror_scope(name).clone());
+    let mut scope = state.mirror_scope(name).clone();
     change(&mut scope);
-    let is_due = *scope != *state.mirror_scope(name) && state.metadata_version() >= MetadataVersion::V0_4;
-    Vec::from_iter(is_due.then(|| MetadataRecord::MirrorScope { name: name.clone(), scope }))
+    let is_due = scope != *state.mirror_scope(name) && state.metadata_version() >= MetadataVersion::V0_4;
+    Vec::from_iter(is_due.then(|| state.scope_record(name, scope)))
 }
 
 fn accept(state: &ClusterState, mirror: &Str, subjects: &[String]) -> Records {
@@ -171,11 +171,12 @@ fn note_ends(state: &ClusterState, ended: &SortedSet<TopicId>) -> Vec<MetadataRe
     let mut others = state.topics_of_mirror(mirror).filter(|(topic, _)| !ended.contains(&topic.id));
     change_scope(state, mirror, |it| {
         let lacks_copy = |name: &str| state.topic(name).is_none_or(|it| state.mirrored(it.id).is_none());
-        let is_awaited = |subject: &String| {
-            subject.strip_prefix("topic ").is_some_and(lacks_copy) && !it.accepted.contains(subject)
+        let is_awaited = |Omission { subject, .. }: &Omission| {
+            matches!(subject, OmittedSubject::Topic(name) if lacks_copy(name))
+                && !it.accepted.contains(&subject.to_string())
         };
-        it.expects_topics = others.any(|(_, it)| it.phase.follows_source())
-            || it.omissions.iter().any(|it| is_awaited(&it.subject));
+        it.expects_topics =
+            others.any(|(_, it)| it.phase.follows_source()) || it.omissions.iter().any(is_awaited);
     })
 }
 

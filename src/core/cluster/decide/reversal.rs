@@ -68,7 +68,7 @@ pub(super) fn reverse(
             // The operator has accepted omissions for the earlier takeover, not for the next one.
             *it = MirrorScope { expects_topics: true, ..MirrorScope::default() };
         }
-        it.omissions.extend(copies_groups.then(Omission::positions_pending));
+        it.omissions.extend(copies_groups.then_some(Omission::POSITIONS_PENDING));
     }));
     for topic in topics {
         records.extend(reverse_topic(state, &name, topic, now_ms)?);

@@ -36,8 +36,8 @@ pub(super) fn raise(state: &ClusterState, version: MetadataVersion, validate_onl
             state.mirrors().filter(|it| !it.rules.groups.is_empty() && !state.has_mirror_ended(&it.name))
         {
             let scope =
-                MirrorScope { omissions: vec![Omission::positions_pending()], ..MirrorScope::default() };
-            records.push(MetadataRecord::MirrorScope { name: mirror.name.clone(), scope: Box::new(scope) });
+                MirrorScope { omissions: vec![Omission::POSITIONS_PENDING], ..MirrorScope::default() };
+            records.push(state.scope_record(&mirror.name, scope));
         }
     }
     Ok((records, CommandOutcome::Done))

@@ -10,7 +10,8 @@ use crate::group_offsets::GroupOffsets;
 use crate::offsets::OffsetKey;
 use crate::record;
 use crate::settings::{CopyStage, Now};
-use ringlog_base::{ErrorCode, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
+use ringlog_base::shared_names::REPLAY_SUFFIX;
+use ringlog_base::{ErrorCode, Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_share::call::{FOLLOWS_SOURCE, GroupAction, ShareGroupOp, StateOp};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_commit_request::{
@@ -97,6 +98,58 @@ impl GroupCoordinator {
             let _ = self.store_offset(&key, &again, now);
         }
         self.answer(reply_to, GroupReply::Mirrored(found));
+    }
+
+    /// A consumer whose offset lies before the log's start resets it, by default to the end, and skips the whole log.
+    pub(super) fn raise_mirrored(
+        &mut self,
+        reply_to: ReplyTo,
+        is_final: bool,
+        log_starts: &SortedMap<TopicPartition, Offset>,
+        now: Now,
+    ) {
+        let is_following =
+            |key: &TopicPartition| (self.settings.copies.stage)(key.topic) == Some(CopyStage::Following);
+        if is_final && log_starts.keys().any(is_following) {
+            return self.answer(reply_to, GroupReply::Failed(ErrorCode::FencedLeaderEpoch));
+        }
+        let mut behind = Vec::new();
+        // A replay passes deleted letters by itself, and reports them.
+        for group in self
+            .offsets
+            .groups_with(GroupOffsets::may_have_mirrored)
+            .filter(|it| !it.ends_with(REPLAY_SUFFIX))
+        {
+            for (topic, offsets) in self.offsets.topics(group) {
+                for (index, it) in offsets.iter().filter(|(_, it)| it.is_mirrored) {
+                    let partition = TopicPartition { topic: it.topic_id, partition: PartitionIndex(index) };
+                    // A later record would win over the offset that a transaction is about to commit.
+                    if let Some(&start) = log_starts.get(&partition).filter(|start| it.offset < **start)
+                        && !self.offsets.pending.has(group, &topic, index)
+                    {
+                        let key = OffsetKey { group: group.clone(), topic: topic.clone(), partition: index };
+                        behind.push((key, partition, start, it.metadata.clone()));
+                    }
+                }
+            }
+        }
+        let mut raised = Vec::new();
+        for (key, partition, offset, metadata) in behind {
+            let (metadata, topic_id) = (Some(&metadata), partition.topic);
+            let start = OffsetToCommit {
+                offset,
+                leader_epoch: -1,
+                metadata,
+                topic_id,
+                expire_ms: None,
+                is_mirrored: true,
+            };
+            if let Err(error) = self.store_offset(&key, &start, now) {
+                return self.answer(reply_to, GroupReply::Failed(error));
+            }
+            raised.push((key.group, partition));
+        }
+        self.answer(reply_to, GroupReply::Mirrored(raised));
     }
 
     /// Refuses a mirror's call that comes too late, and a leader's call that comes before the promotion.

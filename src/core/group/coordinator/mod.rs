@@ -316,6 +316,9 @@ impl GroupCoordinator {
                 self.commit_mirrored(reply_to, &request, &reversed_ms, now)
             }
             GroupOp::Rewind(topics) => self.rewind(reply_to, &topics, now),
+            GroupOp::RaiseMirrored { is_final, log_starts } => {
+                self.raise_mirrored(reply_to, is_final, &log_starts, now)
+            }
             GroupOp::KeepMirrored(topics) => self.keep_mirrored(reply_to, &topics, now),
             GroupOp::ListMirroredShares => self.list_mirrored_shares(reply_to),
             GroupOp::FindMoved(groups) => self.find_moved(reply_to, &groups),

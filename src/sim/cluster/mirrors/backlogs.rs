@@ -1,13 +1,12 @@
 //! Copies of old records, which must not count as new.
 
 use super::histories::{LAYOUT, place};
-use super::{EVENTS, MIRROR, run_pair};
+use super::{EVENTS, forced_failover, run_pair};
 use crate::cluster::caller::{Caller, To};
 use crate::cluster::health;
 use crate::cluster::writer::Producer;
 use crate::exec::Exec;
 use crate::world::wall_ms;
-use ringlog_admin::mirrors::Action;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -37,7 +36,7 @@ fn old_records_expire_in_time_and_their_live_producer_is_remembered() {
             pair.wait_until_copied(&place()).await;
             // Producers expire once a second.
             exec.sleep(Duration::from_secs(3)).await;
-            pair.alter(Action::Failover.request(MIRROR)).await;
+            pair.alter(forced_failover()).await;
             assert_eq!(producer.deliver(&mut here, &place(), &batches[2]).await, 2);
 
             let (topic, retention_ms) = (Resource::Topic(EVENTS.to_owned()), (3 * DAY_MS).to_string());

@@ -5,6 +5,7 @@
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
 //! | `coverage` | topics and groups that are left out |
+//! | `failovers` | what a failover checks and mends before it allows writes |
 //! | `queues` | share groups and the settings of groups |
 //! | `reversals` | clusters that swap their roles again and again |
 //! | `histories` | sources that change their history |
@@ -16,6 +17,7 @@
 mod backlogs;
 mod coverage;
 mod distant;
+mod failovers;
 mod histories;
 pub(super) mod moves;
 mod queues;
@@ -80,6 +82,11 @@ fn source_node(copy: &Cluster, layout: ClusterLayout, mut layers: ConfigLayers, 
     set(&mut layers, "coordinator.voters", voters.join(","));
     let conf = BrokerConf::check(layers, 512 << 20).expect("the settings are valid");
     SimNode::on_host(&copy.network, &copy.exec, conf, 1, Host(SOURCE_HOSTS + id))
+}
+
+/// A failover beside a living source.
+fn forced_failover() -> AlterMirrorRequest {
+    AlterMirrorRequest { is_forced: true, ..Action::Failover.request(MIRROR) }
 }
 
 /// Runs a scenario with two clusters that have just been started.

@@ -2,7 +2,7 @@
 
 use super::moves::{TABLE, check_agree, first, layouts, promotion, table, take_over};
 use super::tiered::{bucket, check_cold};
-use super::{EVENTS, MIRROR, Pair, SOURCE_HOSTS, run_pair, run_with_stores, workload};
+use super::{EVENTS, MIRROR, Pair, SOURCE_HOSTS, forced_failover, run_pair, run_with_stores, workload};
 use crate::broker::ProcessEnd;
 use crate::cluster::caller::{Caller, To};
 use crate::cluster::writer::{Producer, commit, committed, delete_records};
@@ -180,7 +180,7 @@ fn after_failover(seed: u64, scenario: impl AsyncFnOnce(Rc<Pair>, Offset)) {
         pair.create_mirror().await;
         pair.wait_until_copied(&first()).await;
         check_refused(&swapped(&pair), None, "read-only copy at the source").await;
-        take_over(&pair, Action::Failover.request(MIRROR), "failed-over").await;
+        take_over(&pair, forced_failover(), "failed-over").await;
         check_refused(&pair, None, "hasn't taken it over").await;
         scenario(swapped(&pair), shared_end).await;
     });
@@ -222,7 +222,7 @@ async fn reverse_tiered(pair: &Rc<Pair>, uploads_tail: bool) {
     let shared_end = write(old, 50, 4000).await;
     pair.create_mirror().await;
     check_cold(&back).await;
-    take_over(pair, Action::Failover.request(MIRROR), "failed-over").await;
+    take_over(pair, forced_failover(), "failed-over").await;
     write(&back.source, 5, 0).await;
     if !uploads_tail {
         bucket(&back).go_away(OUTAGE);
@@ -270,7 +270,7 @@ fn a_replica_that_has_missed_two_reversals_and_the_mirror_cuts_its_log() {
                 write(&pair.source, 7, 0).await;
                 reverse(pair).await;
                 check_equal(pair).await;
-                pair.alter(Action::Failover.request(MIRROR)).await;
+                pair.alter(forced_failover()).await;
                 pair.until("the failover ends", |it| it.topics[0].phase.as_str() == "failed-over").await;
             }
             pair.alter(Action::Delete.request(MIRROR)).await;

@@ -26,6 +26,9 @@ const BEGIN_PAUSE: Duration = Duration::from_secs(1);
 /// The least time between two lines about what the command waits for.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
 
+/// The question lists at least this many notes.
+const SHOWN_MAX: usize = 19;
+
 const REFUSED: &str = "the failover is refused";
 
 #[derive(Clone, Debug, Args)]
@@ -51,6 +54,9 @@ pub struct Failover {
     /// Remove the retention limits of the topics whose records would expire at once.
     #[arg(long)]
     keep_expired: bool,
+    /// Fail over although the source still serves the topics. Both clusters then take their writes.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     acceptance: Acceptance,
     #[command(flatten)]
@@ -158,6 +164,7 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
     let Topics { name, topic: wanted, .. } = &flags.topics;
     let request = |validate_only| AlterMirrorRequest {
         validate_only,
+        is_forced: flags.force,
         accepted: flags.acceptance.subjects(),
         ..flags.topics.request(Action::Failover)
     };
@@ -185,7 +192,9 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
     let mut effects = Vec::from_iter(
         (!topics.is_empty()).then(|| format!("{} will never follow the source again", topics_text(&topics))),
     );
-    effects.extend(findings.0.iter().map(|(_, subject, text)| format!("{subject}: {text}")));
+    // A person reads the notes before the question. Otherwise they are in the report.
+    let shown = if flags.confirm.asks() { findings.0 } else { Vec::new() };
+    effects.extend(shown.iter().map(|(_, subject, text)| format!("{subject}: {text}")));
     flags.confirm.without_loss().review(session, name, &effects).await?;
     if flags.keep_expired && !overdue.is_empty() {
         remove_limits(session, &flags.topics, overdue.iter().flat_map(|it| &it.topics).collect()).await?;
@@ -194,8 +203,9 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
     if response.findings.iter().any(|it| it.is_error) {
         return Ok(outcome(&response, Report::default(), REFUSED));
     }
-    let report =
-        with_losses(&response).add_to(Report::default().fact("failed over", &texts(&topics)[..]), "");
+    let mut findings = with_losses(&response);
+    findings.0.retain(|it| !shown.iter().take(SHOWN_MAX).any(|known| known == it));
+    let report = findings.add_to(Report::default().fact("failed over", &texts(&topics)[..]), "");
     let until = session.world.mono() + CLOSING_MAX;
     match watch(session, name, &topics, until).await? {
         (true, _) => Ok(report),

@@ -171,7 +171,7 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
     assert_eq!(cut_at(&mut kept, 2, 9), ErrorCode::None);
     assert_eq!(kept.tier().head(key), Some(crate::TierHead::empty(9)));
     assert_eq!([reverse(&mut state, 2), reverse(&mut state, 2)], [ErrorCode::None; 2]);
-    assert_eq!(state.mirror_scope("m").omissions, [crate::Omission::positions_pending()]);
+    assert_eq!(state.mirror_scope("m").omissions, [crate::Omission::POSITIONS_PENDING]);
     assert_eq!(state.partition(key).unwrap().leader_epoch, LeaderEpoch(3 * EPOCH_LEAD));
     assert_eq!((state.tier().head(key), state.frozen().len()), (None, 0));
     state.apply(&head);
@@ -310,5 +310,5 @@ fn after_an_upgrade_the_positions_count_as_not_copied() {
     for record in decide(&state, Command::RaiseVersion { version, validate_only: false }).0 {
         state.apply(&record);
     }
-    assert_eq!(state.mirror_scope("m").omissions, [crate::Omission::positions_pending()]);
+    assert_eq!(state.mirror_scope("m").omissions, [crate::Omission::POSITIONS_PENDING]);
 }
