@@ -125,7 +125,7 @@ groups:
           (increase(ringlog_share_given_up_total[15m]) + increase(ringlog_share_expired_total[15m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "The share group {{ $labels.group }} has dropped records of {{ $labels.topic }} without a dead letter."
+          summary: "The share group {{ $labels.group }} has parked or dropped records of {{ $labels.topic }} without a dead letter."
       - alert: RinglogBackupOld
         expr: max by (cluster) (ringlog_remote_restorable_age_seconds) > 900
         for: 5m

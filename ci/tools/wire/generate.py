@@ -288,6 +288,7 @@ OWN_FIELDS = {
               for name in ("Offset", "Member", "RemainingMs", "Predecessor")),
         ]},
         {"name": "GivenUp", "type": "int64", "default": "-1", **OWN_TAG, "tag": 10001},
+        {"name": "Parked", "type": "int64", "default": "-1", **OWN_TAG, "tag": 10016},
     ]}],
 }
 

@@ -70,8 +70,8 @@ families! {
         "Records that were rejected or out of deliveries, and got no dead letter.";
     Counter SHARE_EXPIRED = "share_expired_total",
         "Unfinished offsets that retention or DeleteRecords has removed.";
-    Counter SHARE_CUT_DELAYS = "share_cut_delays_total",
-        "Records whose delay was cut to 7 days.";
+    Gauge SHARE_PARKED = "share_parked_records",
+        "Records that have used up their deliveries, and wait for an operator.";
     Counter SHARE_INVALID_HEADERS = "share_invalid_headers_total",
         "Records whose header deliver-at isn't a time.";
     Gauge LOG_DIR_UP = "log_dir_up", "1 if a log directory is online; 0 if it hangs, has failed or is missing.";

@@ -15,12 +15,10 @@ pub struct ShareCounts {
     /// Records that came back because their lock ran out.
     pub timed_out: u64,
     pub dead_letters: u64,
-    /// Records that were rejected or have used up their deliveries, in a group without a dead letter topic.
+    /// Records that were rejected or parked, in a group without a dead letter topic.
     pub given_up: u64,
     /// Unfinished offsets that retention or DeleteRecords has removed.
     pub expired: u64,
-    /// Records that will be delivered before the time in their headers. Other brokers don't get this number.
-    pub cut_delays: u64,
 }
 
 /// What has become of the deliveries of the last one or two minutes, and the settings that decide it.
@@ -49,6 +47,8 @@ pub struct ShareProgress {
     pub blocked: u64,
     /// Records that wait for their dead letters.
     pub dead: u64,
+    /// Records that have used up their deliveries, and wait for an operator. They aren't part of `lag`.
+    pub parked: u64,
     /// Whether the limit on memory, or on blocked records, keeps later records out.
     pub is_full: bool,
 }
@@ -122,6 +122,12 @@ impl ShareStatus {
         self.progress.is_full && self.progress.blocked == 0
     }
 
+    /// Whether records with invalid headers were read, and may still wait.
+    #[must_use]
+    pub fn may_hold_invalid(&self) -> bool {
+        self.invalid_headers > 0 && self.progress.delayed > 0
+    }
+
     #[must_use]
     pub fn is_near_retention(&self) -> bool {
         self.retention_percent >= RETENTION_WARNING_PERCENT
@@ -130,7 +136,7 @@ impl ShareStatus {
     /// What holds the partition up or endangers its records, in a few words.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        let ShareProgress { blocked, is_full, .. } = self.progress;
+        let ShareProgress { blocked, parked, is_full, .. } = self.progress;
         let problems = [
             self.letter_problem.as_ref().map(|why| format!("dead letters can't be written: {why}")),
             self.scan_problem.as_ref().map(|why| format!("keys and headers can't be read: {why}")),
@@ -140,8 +146,9 @@ impl ShareStatus {
                     self.retention_percent
                 )
             }),
-            (self.counts.cut_delays > 0 && self.progress.delayed + blocked > 0)
-                .then(|| format!("delays were cut to the limit of 7 days: {}", self.counts.cut_delays)),
+            (parked > 0).then(|| format!("records are parked after their last delivery: {parked}")),
+            self.may_hold_invalid()
+                .then(|| "records with an invalid deliver-at wait for a release".to_owned()),
             self.is_paused.then(|| "the group is paused".to_owned()),
             self.lacks_memory().then(|| "too many records are unfinished".to_owned()),
             (is_full && blocked > 0).then(|| {

@@ -55,6 +55,8 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     for reading in facts.readings.iter().filter(|it| !is_replay(it)) {
         groups.entry(&reading.progress.group).or_default().push(reading);
     }
+    found
+        .extend(facts.readings.iter().filter(|it| is_replay(it)).filter_map(|it| expired_letters(facts, it)));
     let throttled = facts.incidents(IncidentKind::Throttled).map(|(_, it)| it);
     let throttled: Vec<_> =
         throttled.filter(|it| it.what == "consumer_byte_rate" && is_held_back(it)).collect();
@@ -256,6 +258,27 @@ fn overrun(facts: &Facts, group: &str, readings: &[&Reading]) -> Option<Finding>
         format!(
             "Keep records longer (`ringlog topic alter {topic} --set retention.ms=N`, and retention.bytes), and keep \
              the consumers running. If the group isn't needed any more: `ringlog group delete {}`.",
+            shell_word(group)
+        ),
+    ))
+}
+
+/// Finds letters that were deleted beyond the position of a replay.
+fn expired_letters(facts: &Facts, it: &Reading) -> Option<Finding> {
+    let (group, topic) = (it.progress.group.strip_suffix(REPLAY_SUFFIX)?, &it.progress.topic);
+    let count = Some(it.log.start - it.progress.committed)
+        .filter(|count| *count > 0 && it.progress.committed >= 0)?;
+    Some(Kind::GroupOverrun.warning(
+        format!(
+            "Up to {} of share group {group} in {} were deleted before their replay.{}",
+            plural(count, "dead letter"),
+            partitions(&[it]),
+            retention(facts, topic)
+        ),
+        "Their records can't be replayed any more.",
+        format!(
+            "Keep letters longer (`ringlog topic alter {topic} --set retention.ms=N`, and retention.bytes). The next \
+             `ringlog group replay {}` names their offsets, and ends this warning.",
             shell_word(group)
         ),
     ))

@@ -42,7 +42,8 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for group in facts.shares.chunk_by(|one, other| one.group == other.group) {
         found.extend(dead_letters(group));
-        found.extend(failing(group));
+        found.extend(failing(group).or_else(|| parked(group)));
+        found.extend(invalid_headers(group));
         found.extend(expired(group).or_else(|| near_retention(group)));
         found.extend(
             paused(group).or_else(|| unreadable(group)).or_else(|| full(group)).or_else(|| standing(group)),
@@ -80,9 +81,11 @@ fn failing(group: &[ShareStatus]) -> Option<Finding> {
     };
     let (what, level) = if given_up > 0 {
         advice += &format!(
-            " `ringlog group pause {}` stops the loss, and `{alter} errors.deadletterqueue.topic.name=TOPIC` keeps \
-             failed records.",
-            part.word
+            " `ringlog group pause {word}` stops that. Records without deliveries left are parked, and `ringlog group \
+             release {word} {}` delivers them again. `{alter} errors.deadletterqueue.topic.name=TOPIC` keeps rejected \
+             records too.",
+            part.first.topic,
+            word = part.word
         );
         let sorts_out = rejects && !has_late_members && accepted / ACCEPTED_PER_REJECTED_MIN >= given_up;
         ("gives up", if sorts_out { Level::Note } else { Level::Error })
@@ -95,9 +98,35 @@ fn failing(group: &[ShareStatus]) -> Option<Finding> {
     };
     let problem = format!("Share group {} {what} records of {}: {why}.", part.first.group, part.names);
     let effect = format!(
-        "Recently accepted: {accepted}; given up for good: {given_up}; dead letters: {letters}; expired locks: {timed_out}."
+        "Recently accepted: {accepted}; rejected or parked: {given_up}; dead letters: {letters}; expired locks: {timed_out}."
     );
     Some(Kind::ShareFailing.error(problem, effect, advice).at(level))
+}
+
+fn parked(group: &[ShareStatus]) -> Option<Finding> {
+    let part = Part::of(group, |it| it.progress.parked > 0)?;
+    let (ShareStatus { group, topic, .. }, word) = (part.first, &part.word);
+    Some(Kind::ShareFailing.warning(
+        format!("Share group {group} has parked {} of {}.", part.records(|it| it.progress.parked), part.names),
+        "They have used up their deliveries, and wait until retention deletes them.",
+        format!(
+            "`ringlog group records {word} --state parked` lists them. Deliver them again with `ringlog group release \
+             {word} {topic}:PARTITION@OFFSET`, or drop them with `ringlog group remove`."
+        ),
+    ))
+}
+
+fn invalid_headers(group: &[ShareStatus]) -> Option<Finding> {
+    let part = Part::of(group, ShareStatus::may_hold_invalid)?;
+    let (group, word) = (&part.first.group, &part.word);
+    Some(Kind::ShareHeldUp.warning(
+        format!("Share group {group} has read records in {} whose header deliver-at isn't a time in ms.", part.names),
+        "They aren't delivered until you release them.",
+        format!(
+            "Correct the producer. `ringlog group records {word} --state delayed` lists them without a time, and \
+             `ringlog group release` delivers them."
+        ),
+    ))
 }
 
 fn dead_letters(group: &[ShareStatus]) -> Option<Finding> {
@@ -185,15 +214,16 @@ fn full(group: &[ShareStatus]) -> Option<Finding> {
     let is_held_up = |it: &ShareStatus| {
         it.lacks_memory()
             || it.progress.is_full
-                && it.progress.delayed + it.progress.dead > 0
+                && it.progress.delayed + it.progress.dead + it.progress.parked > 0
                 && it.standing_ms >= STANDING_MS
     };
     let part = Part::of(group, is_held_up)?;
     Some(Kind::ShareHeldUp.warning(
         format!("Share group {} has too many unfinished records in {}.", part.first.group, part.names),
         format!(
-            "No later record is delivered until some are finished. Delayed: {}; behind their keys: {}; waiting for dead letters: {}.",
-            part.records(|it| it.progress.delayed), part.records(|it| it.progress.blocked), part.records(|it| it.progress.dead)
+            "No later record is delivered until some are finished. Delayed: {}; behind their keys: {}; waiting for dead letters: {}; parked: {}.",
+            part.records(|it| it.progress.delayed), part.records(|it| it.progress.blocked), part.records(|it| it.progress.dead),
+            part.records(|it| it.progress.parked)
         ),
         "Spread the records over more partitions, or give long delays a topic of their own. If few records are \
          unfinished, the memory pool queues is full: raise memory.bytes.",

@@ -285,6 +285,10 @@ fn groups_that_lag_are_told_apart() {
         &["periodic job"],
     );
     only(&group(&all, |it| it.log.start = 1200), Kind::GroupOverrun, Level::Warning, &["200 records of t-0"]);
+    let replay = group(&all, |it| {
+        (it.progress.group, it.progress.has_members, it.log.start) = ("w.replay".into(), false, 1200)
+    });
+    only(&replay, Kind::GroupOverrun, Level::Warning, &["200 dead letters of share group w"]);
     only(
         &group(&all, |it| it.progress.committed = -1),
         Kind::GroupUncommitted,
@@ -435,6 +439,14 @@ fn share_groups_are_judged_by_what_waits_for_their_members() {
         &["why", "--topic t:0"],
     );
     warns(ShareStatus { counts, expired_ago_ms: Some(1), ..busy() }, Kind::GroupOverrun, &["9 records"]);
+    warns(
+        ShareStatus { progress: ShareProgress { parked: 2, ..none }, ..busy() },
+        Kind::ShareFailing,
+        &["parked 2 records"],
+    );
+    let invalid =
+        ShareStatus { invalid_headers: 1, progress: ShareProgress { delayed: 1, ..none }, ..busy() };
+    warns(invalid, Kind::ShareHeldUp, &["deliver-at", "group release"]);
     assert_eq!(kinds(&of(&[ShareStatus { retention_percent: 74, ..busy() }])), []);
     warns(ShareStatus { retention_percent: 75, ..busy() }, Kind::GroupOverrun, &["will soon delete", "75 %"]);
     only(

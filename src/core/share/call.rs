@@ -166,7 +166,7 @@ impl RecordAction {
         match self {
             RecordAction::Release => {
                 format!(
-                    "the held and delayed records of {records} will be delivered now, even if their jobs still run"
+                    "the held, delayed and parked records of {records} will be delivered now, even if their jobs still run"
                 )
             }
             RecordAction::Remove => {

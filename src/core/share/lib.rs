@@ -36,7 +36,7 @@ pub use partition::{
 pub use records::{ShareRecord, StateRecord};
 pub use rewind::ShareRewind;
 pub use ringlog_conf::share::ShareSettings;
-pub use scan::{DELAY_MS_MAX, ScanJob, Scanned};
+pub use scan::{ScanJob, Scanned};
 pub use session::{SessionRequest, ShareSessions, session_home};
 pub use split::{SplitCache, SplitEntry, SplitJob};
 pub use waiting_room::{Calls, Rivals, Supply, WaitingRoom};

@@ -10,9 +10,6 @@ use ringlog_wire::batch::{BatchMeta, RecordError, RecordView, visit_record_start
 /// The header with the time before which a record isn't delivered.
 const DELIVER_AT: &[u8] = b"deliver-at";
 
-/// A record is held back for at most a week after the leader has read its header.
-pub const DELAY_MS_MAX: i64 = 7 * 24 * 3_600_000;
-
 /// A scan ends with the batch in which it reaches the first number, so that no batch is decompressed twice. It ends within
 /// a batch at the second number, which limits its memory.
 const RECORDS_ENOUGH: usize = 4096;
@@ -26,7 +23,7 @@ pub(crate) struct ScannedRecord {
     pub(crate) offset: Offset,
     /// The digest of the key. Two keys with the same digest only wait for each other.
     pub(crate) key: Option<u64>,
-    /// In ms since the epoch; 0 without a valid header.
+    /// In ms since the epoch; 0 without a header. An invalid header holds the record for ever.
     pub(crate) deliver_at_ms: i64,
 }
 
@@ -78,7 +75,11 @@ impl Job for ScanJob {
                 let (offset, deliver_at) = (record.offset, deliver_at_ms(&record));
                 let key = record.key.map(|key| digest.of(&key[..key.len().min(RECORD_BYTES_MAX)]) as u64);
                 scanned.invalid_headers += u64::from(deliver_at.is_none());
-                scanned.records.push(ScannedRecord { offset, key, deliver_at_ms: deliver_at.unwrap_or(0) });
+                scanned.records.push(ScannedRecord {
+                    offset,
+                    key,
+                    deliver_at_ms: deliver_at.unwrap_or(i64::MAX),
+                });
                 scanned.upto = offset + 1;
             }
         });
@@ -129,7 +130,7 @@ mod tests {
         });
         let scanned = scan(11, 20, &batch.record(0, None, None));
         let times: Vec<_> = scanned.records.iter().map(|it| it.deliver_at_ms).collect();
-        assert_eq!(times, [12_345_678, 1_700_000_000_000, 0, 0, 0, 0]);
+        assert_eq!(times, [12_345_678, 1_700_000_000_000, i64::MAX, i64::MAX, i64::MAX, 0]);
         assert_eq!((scanned.invalid_headers, scanned.upto, scanned.records[5].key), (3, 20, None));
     }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::groups::{self, GroupType, Member};
+use ringlog_admin::lock::GroupLock;
 use ringlog_admin::partitions::Isolation::ReadUncommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_admin::settings::{self, Resource, Setting, value_of};
@@ -20,7 +21,9 @@ use ringlog_share::call::RecordAction;
 use ringlog_share::replay::{Mode, Passed, Place, Replay, ReplayClient, Stored, position_group, read_keys};
 use ringlog_share::{MemberKey, RecordState};
 use serde_json::{Value, json};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The most records of each state that the page lists for a partition, and for all together.
 const LISTED_PER_PARTITION: i32 = 20;
@@ -76,7 +79,7 @@ fn record_at(topic: &str, partition: Option<i64>, offset: Option<i64>) -> Result
 pub(crate) fn key(cluster: &Cluster<'_>, query: &Query, pool: &Arc<Pool>) -> Result<Value, Problem> {
     let (place, offset) =
         record_at(query.required("topic")?, query.number("partition")?, query.number("offset")?)?;
-    let keys = block_on(read_keys(&mut Client { cluster, pool, memory: None }, &place, &[offset].into()))?;
+    let keys = block_on(read_keys(&mut Client::new(cluster, pool), &place, &[offset].into()))?;
     let key = keys
         .get(&offset)
         .ok_or_else(|| Problem::Request("The record is gone, or can't be decoded.".to_owned()))?;
@@ -128,6 +131,10 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
     if let Some(why) = cluster.run(ringlog_admin::topics::storage(Some(&name)))?.replay_obstacle(&name) {
         return Err(Problem::Request(format!("Nothing was changed: {why}.")));
     }
+    let mut client = Client::new(cluster, pool);
+    if !is_preview {
+        client.take_lock(group)?;
+    }
     let [starts, ends] = offsets(cluster, &find(cluster, &name)?, ReadUncommitted, [EARLIEST, LATEST])?;
     let replayed = cluster.run(shares::replay_positions(&position_group(group), &name))?;
     let topics = cluster.run(shares::positions(group, 0))?.into_iter().map(|((topic, _), _)| topic).collect();
@@ -148,16 +155,12 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
     for (partition, end) in ends {
         let passed = Passed::read(replayed.get(&partition), starts.get(&partition).map_or(0, |start| *start));
         let start = passed.offset();
-        let upto = block_on(replay.run(
-            &mut Client { cluster, pool, memory: None },
-            &(name.clone(), partition),
-            passed,
-            end.min(start + budget),
-        ))?;
+        let upto =
+            block_on(replay.run(&mut client, &(name.clone(), partition), passed, end.min(start + budget)))?;
         (budget, left) = (budget - (upto - start), left + (end - upto).max(0));
     }
     let mut steps = replay.steps();
-    steps.extend(replay.obstacles.clone());
+    steps.extend(replay.obstacles.iter().chain(&replay.expired).cloned());
     steps.extend(steps.is_empty().then(|| "No letter of the group is found.".to_owned()));
     steps.extend(
         (left > 0).then(|| format!("{} of {name} are left for the next replay.", plural(left, "record"))),
@@ -172,6 +175,42 @@ struct Client<'a> {
     pool: &'a Arc<Pool>,
     /// The memory for decoding the batches of the last fetch.
     memory: Option<WorkMemory>,
+    /// Only a client that has the lock may write. The lock's times count from `began`.
+    lock: Option<GroupLock>,
+    began: Instant,
+}
+
+impl<'a> Client<'a> {
+    fn new(cluster: &'a Cluster<'a>, pool: &'a Arc<Pool>) -> Self {
+        Client { cluster, pool, memory: None, lock: None, began: Instant::now() }
+    }
+
+    fn take_lock(&mut self, group: &str) -> Result<(), Problem> {
+        let mut lock = GroupLock::new(position_group(group), RandomState::new().hash_one(group));
+        let (now, busy) =
+            (self.began.elapsed(), format!("Nothing was changed: another replay of {group} is running."));
+        lock.note_held(self.cluster.run(lock.take())?.ok_or(Problem::Request(busy))?, now);
+        self.lock = Some(lock);
+        Ok(())
+    }
+
+    fn keep_lock(&mut self) -> Result<&GroupLock, Problem> {
+        let (now, lock) =
+            (self.began.elapsed(), self.lock.as_mut().expect("a client that writes has the lock"));
+        if let Some(renewal) = lock.renew(now) {
+            lock.note_held(self.cluster.run(renewal)?, now);
+        }
+        Ok(lock)
+    }
+}
+
+impl Drop for Client<'_> {
+    fn drop(&mut self) {
+        if let Some(lock) = &self.lock {
+            // Otherwise the lock ends with its session.
+            _ = self.cluster.run(lock.release());
+        }
+    }
 }
 
 impl ReplayClient for Client<'_> {
@@ -191,11 +230,12 @@ impl ReplayClient for Client<'_> {
     }
 
     async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), Problem> {
+        self.keep_lock()?;
         super::produce::send(self.cluster, leader_of(self.cluster, place)?, place, batch).map(drop)
     }
 
-    async fn commit(&mut self, group: &str, place: &Place, passed: &Passed) -> Result<(), Problem> {
-        let offsets = [(place.clone(), passed.offset())].into();
-        self.cluster.run(groups::commit_with_metadata(group, &offsets, None, &passed.metadata()))
+    async fn commit(&mut self, place: &Place, passed: &Passed) -> Result<(), Problem> {
+        let commit = self.keep_lock()?.commit(place, passed.offset(), &passed.metadata());
+        self.cluster.run(commit)
     }
 }

@@ -68,7 +68,7 @@ pub(crate) fn write_metrics(list: &[ShareStatus], text: &mut MetricsText) {
     write(families::SHARE_DEAD_LETTERS, |it| it.counts.dead_letters);
     write(families::SHARE_GIVEN_UP, |it| it.counts.given_up);
     write(families::SHARE_EXPIRED, |it| it.counts.expired);
-    write(families::SHARE_CUT_DELAYS, |it| it.counts.cut_delays);
+    write(families::SHARE_PARKED, |it| it.progress.parked);
     write(families::SHARE_INVALID_HEADERS, |it| it.invalid_headers);
 }
 

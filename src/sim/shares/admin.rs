@@ -193,7 +193,7 @@ async fn wait_for_positions(caller: &mut Caller, is_good: impl Fn(&Position) -> 
     let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), topics: None }];
     let (to, request) = (
         (Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS),
-        DescribeShareGroupOffsetsRequest { groups, ..Default::default() },
+        DescribeShareGroupOffsetsRequest { groups, include_details: true, listed_records: 0 },
     );
     good(&insist(caller, to, &request, |it| good(it).len() == count).await)
 }
@@ -207,8 +207,9 @@ pub(super) async fn wait_until_drained(caller: &mut Caller) {
         records.iter().for_each(|record| queue.history.borrow_mut().note_stored(partition, record));
         ends.push(end);
     }
-    wait_for_positions(caller, |it| it.lag == 0 && it.start_offset >= ends[it.partition_index as usize])
-        .await;
+    let is_drained = |it: &Position| it.lag == 0 && it.start_offset >= ends[it.partition_index as usize];
+    let positions = wait_for_positions(caller, |it| is_drained(it) && it.details.parked >= 0).await;
+    queue.history.borrow_mut().parked = positions.iter().map(|it| it.details.parked).sum();
 }
 
 pub(super) async fn read_letters(caller: &mut Caller) {

@@ -107,6 +107,8 @@ pub(super) struct History {
     pub(super) counts: ShareCounts,
     /// The number of unfinished records that an operator has removed.
     pub(super) removed: u64,
+    /// The number of parked records when the group was last drained.
+    pub(super) parked: i64,
 }
 
 /// The partitions of a topic that a broker takes itself to lead, with their leader epochs.
@@ -125,6 +127,7 @@ impl History {
             lost_fetches: Vec::new(),
             counts: ShareCounts::default(),
             removed: 0,
+            parked: 0,
         }
     }
 
@@ -332,6 +335,13 @@ impl History {
         for (place, record) in self.records.iter().filter(|(place, record)| is_due(**place, record)) {
             assert!(self.may_have_ended(record, Duration::MAX), "{place:?} is lost: {record:#?}");
         }
+        let is_unanswered = |it: &RecordHistory| {
+            let is_accepted = it.deliveries.iter().any(|it| matches!(it.said, Some((Outcome::Accept, _))));
+            !(is_accepted || it.was_rejected || it.has_letter || it.removal_asked_at.is_some())
+        };
+        let failed = self.records.iter().filter(|(place, it)| is_due(**place, it) && is_unanswered(it));
+        let failed = Vec::from_iter(failed.map(|(place, _)| place));
+        assert!(failed.len() as i64 <= self.parked, "only {} of {failed:?} are parked", self.parked);
         for records in by_key.values().filter(|_| self.plan.is_ordered) {
             let mut first_later = Duration::MAX;
             for (place, record) in records.iter().rev() {

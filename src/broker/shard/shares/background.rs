@@ -131,19 +131,14 @@ impl Background {
         let job: ScanJob = self.site.node.run_job(Box::new(job), |_| true).await.into_job();
         drop(memory);
         let scanned = job.finish().map_err(|error| format!("a batch from offset {from} on: {error}"))?;
-        let cut_delays = || hosted.look(|it| it.counts().cut_delays).unwrap_or(0);
-        let cut_before = cut_delays();
         while hosted.step(|machine, now| machine.classify(now, &scanned)) == Ok(true) {
             self.site.node.world().yield_now().await;
-        }
-        if cut_delays() > cut_before {
-            self.site.warn_of_cut_delays(from, cut_delays() - cut_before);
         }
         if scanned.invalid_headers > 0 && hosted.look(|it| it.settings().has_delays) == Some(true) {
             self.invalid_headers.update(|count| count + scanned.invalid_headers);
             self.site.warn(
                 "deliver-at",
-                "a header deliver-at isn't a time in ms; its record isn't held back",
+                "a header deliver-at isn't a time in ms; its record waits for an operator",
                 &from,
             );
         }

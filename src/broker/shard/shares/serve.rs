@@ -4,12 +4,14 @@ use super::Shares;
 use super::hosted::{Hosted, NO_COORDINATOR};
 use super::split::own_offsets;
 use bytes::Bytes;
-use ringlog_base::{Offset, Origin, ReplyTo, TopicPartition};
+use ringlog_base::{Now, Offset, Origin, ReplyTo, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_shard_context::message::{ShareAttempt, ShareAttempted, TaskAnswer};
 use ringlog_shard_context::rounds::detach_short;
 use ringlog_share::acknowledgement::Acknowledgements;
-use ringlog_share::call::{Fetched, Intervention, Refresh, ShareMember, ShareOpReply, ShareReply};
+use ringlog_share::call::{
+    Fetched, Intervention, RecordAction, Refresh, ShareMember, ShareOpReply, ShareReply,
+};
 use ringlog_share::{Acquisition, MemberKey, Refusal, SharePartition};
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,6 +26,10 @@ const LOAD_WAIT: Duration = Duration::from_secs(1);
 
 /// How long an operator's change waits to be stored. A broker that has forwarded the call waits for 5 s.
 const INTERVENTION_WAIT: Duration = Duration::from_secs(4);
+
+/// How much of that time a release may spend on reading headers, and how often it looks whether they are read.
+const HEADERS_WAIT: Duration = Duration::from_secs(2);
+const HEADERS_PAUSE: Duration = Duration::from_millis(5);
 
 /// A fetch looks at the clock after this many partitions that have nothing for it.
 const SKIPPED_PER_CHECK: usize = 256;
@@ -158,6 +164,19 @@ impl Shares {
         self.answer(from, Box::new(result));
     }
 
+    /// Lets the scan reach an offset, for `HEADERS_WAIT` at most. The next attempt goes on where this one has ended.
+    async fn read_headers(&self, hosted: &Rc<Hosted>, upto: Offset) {
+        let (world, until) = (self.node.world(), self.node.world().mono() + HEADERS_WAIT);
+        let prepare = |it: &mut SharePartition, _| {
+            it.prepare_release(upto);
+            it.is_preparing_release()
+        };
+        while hosted.step(prepare) == Ok(true) && world.mono() < until {
+            world.sleep(HEADERS_PAUSE).await;
+        }
+        _ = hosted.step(|it, _| it.prepare_release(0));
+    }
+
     pub(super) async fn answer_intervention(
         self: Rc<Self>,
         from: Origin,
@@ -169,8 +188,13 @@ impl Shares {
         let outcome = async {
             let hosted = self.open(key, &group).map_err(code)?;
             self.node.within(INTERVENTION_WAIT, hosted.loaded()).await;
-            let (count, version) =
-                hosted.step(|it, _| (it.intervene(action, &(first..upto)), it.version())).map_err(code)?;
+            if action == RecordAction::Release {
+                self.read_headers(&hosted, upto).await;
+            }
+            let change = |it: &mut SharePartition, now: Now| {
+                (it.intervene(now.mono_ms, action, &(first..upto)), it.version())
+            };
+            let (count, version) = hosted.step(change).map_err(code)?;
             if let Ok(count @ 1..) = count {
                 let (group, partition) = (group.as_str(), self.node.name_of(key));
                 let what = "an operator has released or removed records of a share group";

@@ -1,7 +1,7 @@
 //! What never changes about a share partition.
 
 use super::room::Room;
-use ringlog_base::{Call, LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{Call, LeaderEpoch, TopicPartition};
 use ringlog_shard_context::log_access::ShareLog;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_share::ShareSettings;
@@ -37,15 +37,6 @@ impl Site {
     pub(super) fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {
         let op = ShareRequest::State { group: self.group.clone(), partition: self.key, op };
         Some(Call { partition: self.node.view().group_partition(&self.group)?, op })
-    }
-
-    /// Unlike the lines of `warn`, this line has no condition, so doctor shows the line itself.
-    pub(super) fn warn_of_cut_delays(&self, from: Offset, records: u64) {
-        if let Some(suppressed) = self.node.may_log("cut delay") {
-            let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
-            let what = "a header deliver-at is more than 7 days ahead; the delay is cut to 7 days";
-            tracing::warn!(?group, %partition, from, records, suppressed, "{what}");
-        }
     }
 
     pub(super) fn forget_absent_members(&self) {

@@ -158,6 +158,7 @@ impl Observer {
             redeliveries: counts.redelivered.cast_signed(),
             dead_letters: counts.dead_letters.cast_signed(),
             given_up: counts.given_up.cast_signed(),
+            parked: progress.parked.cast_signed(),
             problem: status.problem().unwrap_or_default().into(),
             records: hosted
                 .look(|it| it.list(self.site.node.now().mono_ms, refresh.listed.into()))

@@ -201,6 +201,7 @@ pub struct ShareDetails {
     pub problem: Str,
     pub records: Vec<ListedRecord>,
     pub given_up: i64,
+    pub parked: i64,
 }
 
 impl Default for ShareDetails {
@@ -215,6 +216,7 @@ impl Default for ShareDetails {
             problem: Str::EMPTY,
             records: Vec::new(),
             given_up: -1,
+            parked: -1,
         }
     }
 }
@@ -235,6 +237,7 @@ impl Decode for ShareDetails {
             match tag {
                 10000 => out.records = array(r, flexible, |r| Ok(ListedRecord::decode(r, version)?))?,
                 10001 => out.given_up = r.i64()?,
+                10016 => out.parked = r.i64()?,
                 _ => return Ok(false),
             }
             Ok(true)
@@ -254,7 +257,11 @@ impl Encode for ShareDetails {
         w.i64(self.redeliveries);
         w.i64(self.dead_letters);
         w.string(&self.problem, flexible);
-        w.uvarint(u32::from(!self.records.is_empty()) + u32::from(self.given_up != -1));
+        w.uvarint(
+            u32::from(!self.records.is_empty())
+                + u32::from(self.given_up != -1)
+                + u32::from(self.parked != -1),
+        );
         if !self.records.is_empty() {
             w.tagged_field(10000, |w| {
                 w.array(&self.records, flexible, version)?;
@@ -264,6 +271,12 @@ impl Encode for ShareDetails {
         if self.given_up != -1 {
             w.tagged_field(10001, |w| {
                 w.i64(self.given_up);
+                Ok(())
+            })?;
+        }
+        if self.parked != -1 {
+            w.tagged_field(10016, |w| {
+                w.i64(self.parked);
                 Ok(())
             })?;
         }

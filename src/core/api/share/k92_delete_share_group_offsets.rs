@@ -96,7 +96,7 @@ fn answer_changed(context: &Context<'_>, reply: &ShareReply) -> Plan {
         }
         ShareReply::Failed(error @ ErrorCode::PolicyViolation) => (
             error,
-            "Too many unfinished records lie before these offsets. Try again when the group is nearer.",
+            "The group can't reach these offsets yet: too many records, or an open transaction, lie before them. Try again.",
         ),
         // Clients repeat a request after the errors of coordinators, and a second release could hit the next holder.
         _ => (

@@ -333,8 +333,8 @@ structs! {
         standing_ms, expired_ago_ms, invalid_headers, letter_problem, scan_problem; recent
     }
     RecentDeliveries { accepted, redelivered, timed_out, dead_letters, given_up, lock_ms, deliveries_max }
-    ShareProgress { start, lag, locks, delayed, blocked, dead, is_full }
-    ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired, cut_delays: Absent }
+    ShareProgress { start, lag, locks, delayed, blocked, dead, is_full; parked }
+    ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired }
     LogPosition { start, stable, end, waited_ms, write_rate }
     SlowRequestText { time, description }
     ApiUse { api, requests, errors }

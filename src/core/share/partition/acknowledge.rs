@@ -18,16 +18,13 @@ const CHUNKS_PER_TICK_MAX: usize = 64;
 /// One batch of dead letters is for at most this many runs.
 const DEAD_RUNS_MAX: usize = 1024;
 
-/// The state of records that come back from a member. `None` if they are given up.
-fn came_back(settings: &ShareSettings, offsets: &Range<Offset>, state: State) -> Option<State> {
-    match state.deliveries < settings.deliveries_max {
-        true => Some(state.to(Phase::Available, count(offsets))),
-        false => dead(settings, state, false),
+/// The state of records that come back from a member.
+fn came_back(settings: &ShareSettings, offsets: &Range<Offset>, state: State) -> State {
+    match (state.deliveries < settings.deliveries_max, &settings.dead_letter_topic) {
+        (true, _) => state.to(Phase::Available, count(offsets)),
+        (false, Some(_)) => state.to(Phase::Dead, 0),
+        (false, None) => state.to(Phase::Parked, 0),
     }
-}
-
-fn dead(settings: &ShareSettings, state: State, is_rejected: bool) -> Option<State> {
-    settings.dead_letter_topic.is_some().then(|| state.to(Phase::Dead, is_rejected.into()))
 }
 
 impl SharePartition {
@@ -47,23 +44,26 @@ impl SharePartition {
         let (settings, mut counts) = (self.settings.clone(), self.counts);
         self.change(&acks.ranges, &mut |index, offsets, state| {
             let after = match acks.outcomes[index] {
+                _ if state.phase == Phase::Parked => return Some(state),
                 Outcome::Gap => return None,
                 Outcome::Accept => {
                     counts.accepted += count(&offsets);
                     return None;
                 }
                 Outcome::Renew => Some(State { value: now_ms + settings.lock_ms, ..state }),
-                Outcome::Reject => dead(&settings, state, true),
-                Outcome::Release => came_back(&settings, &offsets, state).map(|after| {
+                Outcome::Reject => settings.dead_letter_topic.is_some().then(|| state.to(Phase::Dead, 1)),
+                Outcome::Release => {
+                    let after = came_back(&settings, &offsets, state);
                     let pause_ms =
                         settings.backoff_ms.saturating_mul(1 << state.deliveries.clamp(1, 32) >> 1);
-                    match after.phase == Phase::Available && pause_ms > 0 {
+                    Some(match after.phase == Phase::Available && pause_ms > 0 {
                         true => after.to(Phase::Delayed, now_ms + pause_ms.min(BACKOFF_MS_MAX)),
                         false => after,
-                    }
-                }),
+                    })
+                }
             };
-            counts.given_up += if after.is_none() { count(&offsets) } else { 0 };
+            counts.given_up +=
+                if after.is_none_or(|it| it.phase == Phase::Parked) { count(&offsets) } else { 0 };
             after
         });
         self.counts = counts;
@@ -129,8 +129,8 @@ impl SharePartition {
                 let deliveries = state.deliveries - u8::from(holders.holder(state.holder).is_inherited);
                 let after = came_back(&settings, &offsets, State { deliveries, ..state });
                 locks += count(&offsets);
-                given_up += if after.is_none() { count(&offsets) } else { 0 };
-                after
+                given_up += if after.phase == Phase::Parked { count(&offsets) } else { 0 };
+                Some(after)
             }
             _ => Some(state.to(Phase::Available, if state.deliveries > 0 { count(&offsets) } else { 0 })),
         });
@@ -181,12 +181,17 @@ impl SharePartition {
         self.counts.dead_letters += letters;
     }
 
-    /// Finishes the records that wait for dead letters, if the group no longer has a topic for them.
-    pub(super) fn give_up_without_letters(&mut self) {
-        if self.settings.dead_letter_topic.is_none() {
-            self.counts.given_up += self.unfinished.count(Phase::Dead);
-            let chunks = self.unfinished.chunks_with(Phase::Dead);
-            self.change(&chunks, &mut |_, _, state| Some(state).filter(|it| it.phase != Phase::Dead));
-        }
+    /// Gives the parked records letters if the group has a topic for them. Otherwise parks the records that wait for
+    /// letters, and finishes those that were rejected.
+    pub(super) fn follow_letter_topic(&mut self) {
+        let (from, to) = match self.settings.dead_letter_topic {
+            Some(_) => (Phase::Parked, Phase::Dead),
+            None => (Phase::Dead, Phase::Parked),
+        };
+        self.counts.given_up += if from == Phase::Dead { self.unfinished.count(from) } else { 0 };
+        self.change(&self.unfinished.chunks_with(from), &mut |_, _, state| match state.phase == from {
+            true => (state.value == 0).then(|| state.to(to, 0)),
+            false => Some(state),
+        });
     }
 }

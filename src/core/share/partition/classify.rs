@@ -2,10 +2,10 @@
 //! members, as far as its memory allows. Due times are stored. Keys aren't: a new leader scans the unfinished records again.
 
 use super::key_order::{self, KeyOrder};
-use super::unfinished::{CHUNK_OFFSETS, Phase, State, chunk_of, count};
+use super::unfinished::{CHUNK_OFFSETS, NO_TIME, Phase, State, chunk_of, count};
 use super::{BYTES_MIN, RUN_BYTES, SharePartition};
+use crate::Scanned;
 use crate::scan::ScannedRecord;
-use crate::{DELAY_MS_MAX, Scanned};
 use ringlog_base::{Now, Offset};
 use std::ops::Range;
 
@@ -43,13 +43,15 @@ impl SharePartition {
     /// The offset from which records should be scanned now, and how many bytes of them.
     #[must_use]
     pub fn next_scan(&self) -> Option<(Offset, usize)> {
-        let is_wanted = self.needs_scans() && self.has_members && !self.settings.is_paused;
+        let is_releasing = !self.knows_times_upto(self.release_end);
+        let is_wanted = self.needs_scans() && (self.has_members && !self.settings.is_paused || is_releasing);
         let is_held = |at: Offset| self.unfinished.in_phase(Phase::Acquired, at..at + 1).next().is_some();
         if !is_wanted || self.keys.unknown.is_some_and(is_held) || self.scan_room() == 0 {
             return None;
         }
         let Some((first, _)) = self.unfinished.within(self.scanned..self.end).next() else {
-            let needs_more = self.unfinished.count(Phase::Available) < self.settings.locks_max;
+            let needs_more =
+                is_releasing || self.unfinished.count(Phase::Available) < self.settings.locks_max;
             return (needs_more && self.end < self.visible_end()).then_some((self.end, SCAN_BYTES_MAX));
         };
         // Where few records are unfinished, only their batches are read.
@@ -57,6 +59,12 @@ impl SharePartition {
         let is_sparse = near.map(|(offsets, _)| count(&offsets)).sum::<u64>() < 32;
         (first.start < self.visible_end())
             .then_some((first.start, if is_sparse { 1 } else { SCAN_BYTES_MAX }))
+    }
+
+    /// Whether the headers of all records below an offset were read, as far as they can delay a record.
+    pub(super) fn knows_times_upto(&self, end: Offset) -> bool {
+        let are_known = self.has_times || self.unfinished.count(Phase::Unscanned) == 0;
+        !self.settings.has_delays || end == 0 || self.end >= end && are_known
     }
 
     /// The first held record below `upto` that a scan hasn't found.
@@ -67,19 +75,18 @@ impl SharePartition {
     }
 
     /// Notes a record's key. Returns whether the record is blocked, and the time in its header if that lies ahead, or 0.
-    fn take_in(&mut self, now: Now, record: &ScannedRecord) -> (bool, u64) {
+    fn take_in(&mut self, now: Now, record: &ScannedRecord, state: State) -> (bool, u64) {
         let key = record.key.filter(|_| self.settings.is_ordered);
         let is_blocked = key.is_some_and(|key| !self.keys.add(key, record.offset));
-        let due_ms = record.deliver_at_ms.min(now.wall_ms + DELAY_MS_MAX);
-        // A second look at the header would bring back a delay that was cut, or that an operator has ended.
-        let is_known = self.has_times && record.offset < self.end;
+        let due_ms = record.deliver_at_ms;
+        // A second look at the header would bring back a delay that an operator has ended.
+        let is_known = self.has_times && record.offset < self.end && state.due_ms() != Some(NO_TIME);
         if !self.settings.has_delays || is_known || due_ms <= now.wall_ms {
             return (is_blocked, 0);
         }
-        self.counts.cut_delays += u64::from(due_ms < record.deliver_at_ms);
         let delay_ms = due_ms.unsigned_abs().next_multiple_of(DUE_STEP_MS) - now.wall_ms.unsigned_abs();
         // The two clocks are rounded separately, which must not make the record early.
-        (is_blocked, now.mono_ms + delay_ms + 1)
+        (is_blocked, NO_TIME.min(now.mono_ms + delay_ms + 1))
     }
 
     /// Takes in the next records of a scan. Returns whether to call again. The scan is dropped if the state has moved on in
@@ -95,7 +102,8 @@ impl SharePartition {
         self.keys.unknown = self.first_unknown_key(scan, upto);
         let upto = self.keys.unknown.unwrap_or(upto);
         let classified = |state: State, (is_blocked, due_ms): (bool, u64)| {
-            let blocked = state.to(Phase::Blocked, state.due_ms().unwrap_or(due_ms));
+            let blocked =
+                state.to(Phase::Blocked, state.due_ms().filter(|it| *it != NO_TIME).unwrap_or(due_ms));
             if is_blocked { blocked } else { blocked.unblocked(now.mono_ms) }
         };
         let (mut ranges, mut found) = (Vec::new(), Vec::new());
@@ -103,17 +111,17 @@ impl SharePartition {
         for record in records.iter().take_while(|record| record.offset < upto) {
             let offsets = record.offset..record.offset + 1;
             if record.offset >= self.end {
-                new.push((offsets, classified(State::NEW, self.take_in(now, record))));
-            } else if self.unfinished.within(offsets.clone()).next().is_some() {
+                new.push((offsets, classified(State::NEW, self.take_in(now, record, State::NEW))));
+            } else if let Some(state) = self.state_of(record.offset) {
                 ranges.extend([at..offsets.start, offsets]);
-                found.extend([None, Some(self.take_in(now, record))]);
+                found.extend([None, Some(self.take_in(now, record, state))]);
                 at = record.offset + 1;
             }
         }
         ranges.push(at..upto.max(at));
         found.push(None);
         self.change(&ranges, &mut |index, _, state| match state.phase {
-            Phase::Acquired | Phase::Dead => Some(state),
+            Phase::Acquired | Phase::Dead | Phase::Parked => Some(state),
             _ => found[index].map(|found| classified(state, found)),
         });
         self.unfinished.extend(&new);
@@ -121,6 +129,10 @@ impl SharePartition {
         let delayed = new.iter().filter(|(_, state)| state.due_ms().is_some());
         self.note_times(delayed.map(|(offsets, _)| chunk_of(offsets.start)));
         self.keys.unknown.is_none() && upto < scan.upto
+    }
+
+    fn state_of(&self, offset: Offset) -> Option<State> {
+        self.unfinished.within(offset..offset + 1).next().map(|(_, state)| state)
     }
 
     /// Has new due times stored, so that a new leader needn't read their records.
@@ -152,7 +164,9 @@ impl SharePartition {
 
     /// Begins to scan the unfinished records anew, as far as the settings need that.
     pub(super) fn forget_keys(&mut self, now_ms: u64) {
-        let is_unknown = self.settings.is_ordered || self.settings.has_delays && !self.has_times;
+        let lacks_time = || self.unfinished.within(0..self.end).any(|(_, it)| it.due_ms() == Some(NO_TIME));
+        let is_unknown =
+            self.settings.is_ordered || self.settings.has_delays && (!self.has_times || lacks_time());
         (self.scanned, self.keys) = (if is_unknown { 0 } else { self.end }, KeyOrder::default());
         self.change(std::slice::from_ref(&(0..self.end)), &mut |_, _, state| match state.phase {
             Phase::Available | Phase::Blocked if is_unknown => {

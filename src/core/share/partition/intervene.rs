@@ -20,12 +20,32 @@ const AHEAD_MAX: u64 = 1_000_000;
 const ASKED_AGE_MS_MIN: u64 = 1000;
 
 impl SharePartition {
+    /// Has the headers up to an offset read, so that a release finds their delays. 0 ends that.
+    pub fn prepare_release(&mut self, end: Offset) {
+        self.release_end = end.min(self.log.high_watermark);
+    }
+
+    /// Whether scans still bring a release nearer to its end.
+    #[must_use]
+    pub fn is_preparing_release(&self) -> bool {
+        !self.knows_times_upto(self.release_end) && self.next_scan().is_some()
+    }
+
     /// Releases or removes the unfinished records in a range. Returns the number of offsets that have changed.
     ///
     /// # Errors
     /// OFFSET_OUT_OF_RANGE (1) if a removal ends beyond the log. POLICY_VIOLATION (44) if it is too far ahead of the
-    /// group.
-    pub fn intervene(&mut self, action: RecordAction, offsets: &Range<Offset>) -> Result<u64, ErrorCode> {
+    /// group, or if a release has records whose headers weren't read.
+    pub fn intervene(
+        &mut self,
+        now_ms: u64,
+        action: RecordAction,
+        offsets: &Range<Offset>,
+    ) -> Result<u64, ErrorCode> {
+        if action == RecordAction::Release && !self.knows_times_upto(offsets.end.min(self.log.high_watermark))
+        {
+            return Err(ErrorCode::PolicyViolation);
+        }
         let known = overlap(offsets, &(0..self.end));
         let mut changed = if action == RecordAction::Remove { self.remove_ahead(offsets)? } else { 0 };
         if known.is_empty() {
@@ -36,9 +56,7 @@ impl SharePartition {
             let room = REVOKED_MAX.saturating_sub(self.revoked.len());
             self.revoked.extend(held.take(room).map(|offset| ((member, offset), until_ms)));
         }
-        // Otherwise the scan reads the delay from the header again.
-        let knows_times = self.has_times || !self.settings.has_delays;
-        let mut timed = SortedSet::new();
+        let (parked, mut timed) = (self.unfinished.count(Phase::Parked), SortedSet::new());
         self.change(&[known], &mut |_, offsets, state| {
             let deliveries = match (action, state.phase) {
                 (RecordAction::Remove, _) => None,
@@ -48,9 +66,8 @@ impl SharePartition {
                     timed.insert(chunk_of(offsets.start));
                     Some(state.deliveries)
                 }
-                (RecordAction::Release, phase)
-                    if state.due_ms().is_some() && (knows_times || phase == Phase::Blocked) =>
-                {
+                (RecordAction::Release, Phase::Parked) => Some(0),
+                (RecordAction::Release, phase) if state.due_ms().is_some() => {
                     timed.insert(chunk_of(offsets.start));
                     changed += count(&offsets);
                     return Some(state.to(phase, 0));
@@ -61,6 +78,13 @@ impl SharePartition {
             deliveries.map(|deliveries| State { deliveries, ..State::NEW })
         });
         self.storing.changed_times.extend(timed);
+        // A parked record has given up its place among the records of its key.
+        if action == RecordAction::Release
+            && self.settings.is_ordered
+            && self.unfinished.count(Phase::Parked) < parked
+        {
+            self.forget_keys(now_ms);
+        }
         // Even a release of locks that aren't stored waits for a write, which a deposed leader can't make.
         self.storing.version += 1;
         Ok(changed)

@@ -78,6 +78,8 @@ pub struct SharePartition {
     scanned: Offset,
     /// Whether the due times of all unfinished records are known.
     has_times: bool,
+    /// The offset up to which an operator's release needs the due times, even without members.
+    release_end: Offset,
     keys: KeyOrder,
     epochs: LogEpochs,
     storing: Storing,
@@ -118,17 +120,18 @@ impl SharePartition {
                 },
             );
         }
-        self.give_up_without_letters();
+        self.follow_letter_topic();
         self.is_changed = true;
     }
 
     /// Follows the log. Records below its start are finished, whatever their state.
     pub fn set_log(&mut self, log: LogBounds) {
         self.is_changed |= log != std::mem::replace(&mut self.log, log);
-        if log.start > self.start() {
-            let before = self.unfinished.total();
+        if log.start > self.end || self.unfinished.with_parked(0..log.start).next().is_some() {
+            let kept = |it: &Unfinished| it.total() + it.count(Phase::Parked);
+            let before = kept(&self.unfinished);
             self.change(std::slice::from_ref(&(0..log.start)), &mut |_, _, _| None);
-            self.counts.expired += before - self.unfinished.total() + count(&(self.end..log.start));
+            self.counts.expired += before - kept(&self.unfinished) + count(&(self.end..log.start));
             self.end = self.end.max(log.start);
             self.storing.version += 1;
         }
@@ -168,7 +171,7 @@ impl SharePartition {
     /// The first unfinished offset.
     #[must_use]
     pub fn start(&self) -> Offset {
-        self.unfinished.within(0..self.end).next().map_or(self.end, |(offsets, _)| offsets.start)
+        self.unfinished.first().unwrap_or(self.end)
     }
 
     /// The offset up to which the group may read.
@@ -205,7 +208,7 @@ impl SharePartition {
                 storing.version = version;
                 storing.changed_times.insert(chunk_of(offsets.start));
             }
-            if after.is_none() {
+            if after.is_none_or(|it| it.phase == Phase::Parked) {
                 keys.finish(version, offsets);
             }
             after

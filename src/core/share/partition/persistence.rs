@@ -3,14 +3,16 @@
 //! | number | content |
 //! |---|---|
 //! | n, from 0 on | The unfinished records among the 1,024 offsets from n × 1,024 on, as runs. A run has the number of offsets since the previous run, its length, a kind (1 byte), and the number of deliveries that have ended (1 byte). A held run also has its `MemberKey` (8 bytes). |
-//! | -1 - n | The due times of these records: a base time (8 bytes, in ms since the epoch), and runs with their gap, their length and their time after the base. They are a chunk of their own, so that an acknowledgement doesn't write them again. |
+//! | -1 - n | The due times of these records: a base time (8 bytes, in ms since the epoch), and runs with their gap, their length and their time after the base. `FAR` stands for a time that only the record's header has. They are a chunk of their own, so that an acknowledgement doesn't write them again. |
 //! | `NOTES` | Whether all due times are stored (1 byte), and the leader epochs of the last records (4 and 8 bytes each). |
 //!
 //! Locks are stored only with order by key, where a new leader must not give a key to a second member.
 
 use super::epochs::{EpochStart, LogEpochs};
 use super::holders::{Holder, Holders, MemberKey};
-use super::unfinished::{CHUNK_OFFSETS, Phase, State, Unfinished, chunk_of, count, offsets_of, overlap};
+use super::unfinished::{
+    CHUNK_OFFSETS, NO_TIME, Phase, State, Unfinished, chunk_of, count, offsets_of, overlap,
+};
 use super::{LogBounds, SharePartition};
 use crate::ShareSettings;
 use crate::call::{Chunk, LoadedState, NOT_STARTED, StateEpoch, StateWrite};
@@ -27,12 +29,16 @@ const HELD: i8 = 1;
 const EXHAUSTED: i8 = 2;
 const REJECTED: i8 = 3;
 
+/// A due time that is 49 days or more after the first of its chunk, or `NO_TIME`.
+const FAR: u32 = u32::MAX;
+
 /// What is stored about a record: its kind, its ended deliveries, and its holder.
 pub(super) fn stored_form(state: State, stores_locks: bool) -> (i8, u8, u16) {
     match state.phase {
         Phase::Acquired if stores_locks => (HELD, state.deliveries.saturating_sub(1), state.holder),
         Phase::Acquired => (WAITING, state.deliveries.saturating_sub(1), 0),
         Phase::Dead => (if state.value == 1 { REJECTED } else { EXHAUSTED }, state.deliveries, 0),
+        Phase::Parked => (EXHAUSTED, state.deliveries, 0),
         Phase::Available | Phase::Delayed | Phase::Blocked | Phase::Unscanned => {
             (WAITING, state.deliveries, 0)
         }
@@ -98,7 +104,7 @@ fn offsets_of_stored(chunk: i64) -> Result<Range<Offset>, DecodeError> {
 
 fn decode_runs(
     (chunk, bytes): &Chunk,
-    lock_end_ms: u64,
+    (lock_end_ms, has_letters): (u64, bool),
     holders: &mut Holders,
 ) -> Result<Vec<(Range<Offset>, State)>, DecodeError> {
     let (mut reader, mut rest, mut runs) =
@@ -119,6 +125,7 @@ fn decode_runs(
                 };
                 holders.number_for(holder, |_| false).map_or(waiting, held)
             }
+            EXHAUSTED if !has_letters => waiting.to(Phase::Parked, 0),
             EXHAUSTED | REJECTED => waiting.to(Phase::Dead, (kind == REJECTED).into()),
             _ => return Err(DecodeError::Value),
         };
@@ -160,7 +167,8 @@ impl SharePartition {
         let end = epochs.common_end(&stored_epochs, stored_end).min(stored_end);
         let (mut holders, mut unfinished) = (Holders::default(), Unfinished::default());
         for chunk in state.chunks.iter().filter(|(number, _)| (0..NOTES).contains(number)) {
-            let mut runs = decode_runs(chunk, now.mono_ms + settings.lock_ms, &mut holders)?;
+            let rules = (now.mono_ms + settings.lock_ms, settings.dead_letter_topic.is_some());
+            let mut runs = decode_runs(chunk, rules, &mut holders)?;
             // A crash may have stored the chunks of a write without its end.
             runs.iter_mut().for_each(|(offsets, _)| *offsets = overlap(offsets, &(0..end)));
             unfinished.extend(&runs);
@@ -176,6 +184,7 @@ impl SharePartition {
             holders,
             revoked: SortedMap::new(),
             scanned: 0,
+            release_end: 0,
             keys: super::KeyOrder::default(),
             epochs,
             storing: Storing { epoch: state.epoch, version: is_news.into(), written, ..Storing::default() },
@@ -191,7 +200,7 @@ impl SharePartition {
             .filter(|(number, _)| *number < 0)
             .try_for_each(|chunk| partition.load_times(now, chunk))?;
         partition.forget_keys(now.mono_ms);
-        partition.give_up_without_letters();
+        partition.follow_letter_topic();
         Ok((partition, end..stored_end))
     }
 
@@ -201,7 +210,9 @@ impl SharePartition {
         let (mut ranges, mut delays) = (Vec::new(), Vec::new());
         while reader.remaining() > 0 {
             ranges.push(read_run(&mut reader, &mut rest)?);
-            delays.push(base_ms.saturating_add(reader.uvarint()?.into()).saturating_sub(now.wall_ms));
+            let after_ms = reader.uvarint()?;
+            let delay_ms = base_ms.saturating_add(after_ms.into()).saturating_sub(now.wall_ms);
+            delays.push(if after_ms == FAR { i64::MAX } else { delay_ms });
         }
         let has_delays = self.settings.has_delays;
         self.unfinished.update(&ranges, &mut |index, _, state| {
@@ -209,7 +220,7 @@ impl SharePartition {
                 state.phase == Phase::Available && delays[index] > 0 && (has_delays || state.deliveries > 0);
             // The two clocks are rounded separately, which must not make the record early.
             Some(if waits {
-                state.to(Phase::Delayed, now.mono_ms + delays[index].unsigned_abs() + 1)
+                state.to(Phase::Delayed, NO_TIME.min(now.mono_ms + delays[index].unsigned_abs() + 1))
             } else {
                 state
             })
@@ -279,7 +290,7 @@ impl SharePartition {
 
     fn encode_runs(&self, chunk: i64) -> Bytes {
         let stored = |(offsets, state)| (offsets, stored_form(state, self.settings.is_ordered));
-        let (runs, mut writer) = (self.unfinished.within(offsets_of(chunk)).map(stored), Writer::new());
+        let (runs, mut writer) = (self.unfinished.with_parked(offsets_of(chunk)).map(stored), Writer::new());
         write_runs(&mut writer, chunk, runs, |writer, (kind, deliveries, holder)| {
             writer.i8(kind);
             writer.i8(deliveries.cast_signed());
@@ -300,10 +311,12 @@ impl SharePartition {
         let Some(first_ms) = self.due_times(chunk).map(|(_, due_ms)| due_ms.max(now.mono_ms)).min() else {
             return Bytes::new();
         };
+        let first_ms = if first_ms == NO_TIME { now.mono_ms } else { first_ms };
         let mut writer = Writer::new();
         writer.i64(now.wall_ms.saturating_add_unsigned(first_ms - now.mono_ms));
         write_runs(&mut writer, chunk, self.due_times(chunk), |writer, due_ms| {
-            writer.uvarint(u32::try_from(due_ms.saturating_sub(first_ms)).unwrap_or(u32::MAX))
+            let after_ms = u32::try_from(due_ms.saturating_sub(first_ms)).ok().filter(|_| due_ms < NO_TIME);
+            writer.uvarint(after_ms.unwrap_or(FAR));
         });
         writer.into_pieces().concat().into()
     }

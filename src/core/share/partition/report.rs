@@ -1,7 +1,7 @@
 //! What operators see of a share partition.
 
 use super::SharePartition;
-use super::unfinished::{Phase, State, count};
+use super::unfinished::{NO_TIME, Phase, State, count};
 use ringlog_base::Offset;
 use ringlog_metrics::shares::{ShareCounts, ShareProgress};
 use ringlog_wire::generated::describe_share_group_offsets_response::ListedRecord;
@@ -17,20 +17,28 @@ pub enum RecordState {
     Blocked = 2,
     /// The record waits for its dead letter.
     Dead = 3,
+    /// The record has used up its deliveries, and waits for an operator.
+    Parked = 18,
 }
 
 impl RecordState {
-    pub const ALL: [RecordState; 4] = [Self::Held, Self::Delayed, Self::Blocked, Self::Dead];
+    pub const ALL: [RecordState; 5] = [Self::Held, Self::Delayed, Self::Blocked, Self::Dead, Self::Parked];
 
     /// The name of a code, for people.
     #[must_use]
     pub fn name(code: i8) -> &'static str {
-        let names = ["held", "delayed", "blocked", "dead"];
-        names.get(usize::from(code.cast_unsigned())).copied().unwrap_or("unknown")
+        let names = ["held", "delayed", "blocked", "dead", "parked"];
+        Self::ALL.into_iter().zip(names).find(|(state, _)| *state as i8 == code).map_or("unknown", |it| it.1)
     }
 
     fn phase(self) -> Phase {
-        [Phase::Acquired, Phase::Delayed, Phase::Blocked, Phase::Dead][self as usize]
+        match self {
+            Self::Held => Phase::Acquired,
+            Self::Delayed => Phase::Delayed,
+            Self::Blocked => Phase::Blocked,
+            Self::Dead => Phase::Dead,
+            Self::Parked => Phase::Parked,
+        }
     }
 }
 
@@ -46,6 +54,7 @@ impl SharePartition {
             delayed: in_phase(Phase::Delayed),
             blocked: in_phase(Phase::Blocked),
             dead: in_phase(Phase::Dead),
+            parked: in_phase(Phase::Parked),
             is_full: is_full && (self.end < self.visible_end() || in_phase(Phase::Unscanned) > 0),
         }
     }
@@ -66,7 +75,10 @@ impl SharePartition {
                 RecordState::Held => self.holders.holder(state.holder).member.0.cast_signed(),
                 _ => -1,
             },
-            remaining_ms: state.deadline_ms().map_or(-1, |at_ms| at_ms.saturating_sub(now_ms).cast_signed()),
+            remaining_ms: state
+                .deadline_ms()
+                .filter(|at_ms| *at_ms != NO_TIME)
+                .map_or(-1, |at_ms| at_ms.saturating_sub(now_ms).cast_signed()),
             predecessor: self.keys.predecessor(offset).unwrap_or(-1),
         };
         let of_kind = |kind: RecordState| {

@@ -25,9 +25,15 @@ pub(super) enum Phase {
     Acquired,
     /// The record waits for its dead letter. `State::value` is 1 if it was rejected.
     Dead,
+    /// The record has used up its deliveries in a group without dead letters, and waits for an operator. For members, keys
+    /// and the lag it is finished, as in Apache Kafka.
+    Parked,
 }
 
-const PHASES: usize = 6;
+const PHASES: usize = 7;
+
+/// The due time of a record whose header has no valid time, or has to be read again. It never comes.
+pub(super) const NO_TIME: u64 = 1 << 62;
 
 /// The state of an unfinished record. Times are milliseconds of the monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,8 +144,17 @@ impl Unfinished {
         self.records[phase as usize]
     }
 
+    /// The number of records that aren't parked.
     pub(super) fn total(&self) -> u64 {
-        self.records.iter().sum()
+        self.records.iter().sum::<u64>() - self.count(Phase::Parked)
+    }
+
+    /// The first record that isn't parked.
+    pub(super) fn first(&self) -> Option<Offset> {
+        // Any number of chunks with only parked records may lie before it.
+        let chunk = self.by_phase[..Phase::Parked as usize].iter().filter_map(SortedSet::first).min()?;
+        let run = self.chunks[chunk].iter().find(|run| run.state.phase != Phase::Parked)?;
+        Some(run.offsets(*chunk).start)
     }
 
     pub(super) fn locks_of(&self, holder: usize) -> u64 {
@@ -165,8 +180,13 @@ impl Unfinished {
         self.deadlines.iter().map(|(at_ms, chunk)| (*at_ms, offsets_of(*chunk)))
     }
 
-    /// The unfinished records in a range, in order.
+    /// The records in a range that aren't parked, in order.
     pub(super) fn within(&self, offsets: Range<Offset>) -> impl Iterator<Item = (Range<Offset>, State)> {
+        self.with_parked(offsets).filter(|(_, state)| state.phase != Phase::Parked)
+    }
+
+    /// All records in a range, in order.
+    pub(super) fn with_parked(&self, offsets: Range<Offset>) -> impl Iterator<Item = (Range<Offset>, State)> {
         let last = chunk_of(offsets.end - 1);
         let chunks =
             self.chunks.range(chunk_of(offsets.start)..).take_while(move |(chunk, _)| **chunk <= last);

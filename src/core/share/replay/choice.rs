@@ -2,7 +2,7 @@
 
 use super::Place;
 use ringlog_base::shared_names::REPLAY_SUFFIX;
-use ringlog_base::{Offset, Order};
+use ringlog_base::{Offset, Order, plural};
 use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
@@ -76,9 +76,9 @@ pub fn cut_metadata(group: &str, offset: Offset, metadata: &str, end: Offset) ->
     if !group.ends_with(REPLAY_SUFFIX) {
         return None;
     }
-    let Passed { below, ahead } = Passed::read(Some(&(offset, metadata.to_owned())), 0);
+    let Passed { below, ahead, .. } = Passed::read(Some(&(offset, metadata.to_owned())), 0);
     let kept = ahead.iter().filter(|it| it.start < end).map(|it| it.start..it.end.min(end));
-    let cut = Passed { below, ahead: kept.collect() };
+    let cut = Passed { below, ahead: kept.collect(), expired: None };
     (cut.ahead != ahead).then(|| cut.metadata())
 }
 
@@ -88,6 +88,8 @@ pub struct Passed {
     below: Offset,
     /// Sorted, and apart from each other and from `below`.
     ahead: Vec<Range<Offset>>,
+    /// The offsets that the log has deleted before they were passed: their number, and the range in which they lie.
+    expired: Option<(u64, Range<Offset>)>,
 }
 
 impl Passed {
@@ -95,7 +97,7 @@ impl Passed {
     #[must_use]
     pub fn read(committed: Option<&(Offset, String)>, log_start: Offset) -> Self {
         let (mut at, metadata) = committed.map_or((0, ""), |(offset, text)| (*offset, text.as_str()));
-        let mut passed = Passed { below: at.max(log_start), ahead: Vec::new() };
+        let mut passed = Passed { below: at.max(0), ..Passed::default() };
         let numbers = |word: &str| word.split_once('+').and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
         for (gap, len) in metadata.strip_prefix(METADATA_PREFIX).unwrap_or("").split(' ').filter_map(numbers)
         {
@@ -103,7 +105,24 @@ impl Passed {
             at = start.saturating_add_unsigned(len);
             passed.add(start..at);
         }
+        if passed.below < log_start {
+            let replayed: i64 = passed.ahead.iter().map(|it| (it.end.min(log_start) - it.start).max(0)).sum();
+            passed.expired =
+                Some(((log_start - passed.below - replayed).unsigned_abs(), passed.below..log_start));
+            passed.add(0..log_start);
+        }
         passed
+    }
+
+    /// Names the letters that can't be replayed any more. Their topic may have had other groups' letters too.
+    #[must_use]
+    pub fn expired(&self, (topic, index): &Place) -> Option<String> {
+        let (count, offsets) = self.expired.clone()?;
+        let letters = Choice { topic: topic.clone(), partition: Some(*index), offsets: Some(offsets) };
+        Some(format!(
+            "up to {} in {letters} expired or were deleted before a replay",
+            plural(count, "letter")
+        ))
     }
 
     /// The first offset that isn't passed.

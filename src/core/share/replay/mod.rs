@@ -2,7 +2,8 @@
 //! and the console both use this, each with its own client.
 //!
 //! A letter that has no copy of its record names where the record is, and it is read from there. The consumer group
-//! `position_group` notes which letters are replayed, so a replay that is interrupted repeats at most one round.
+//! `position_group` notes which letters are replayed, so a replay that is interrupted repeats at most one round. A client
+//! that writes holds that group's `ringlog_admin::lock::GroupLock` from before it reads the position.
 
 mod choice;
 #[cfg(test)]
@@ -63,13 +64,8 @@ pub trait ReplayClient {
     /// Appends a batch with `acks=all`.
     fn produce(&mut self, place: &Place, batch: Bytes) -> impl Future<Output = Result<(), Self::Error>>;
 
-    /// Commits an offset of the letters' topic and its metadata for a consumer group.
-    fn commit(
-        &mut self,
-        group: &str,
-        place: &Place,
-        passed: &Passed,
-    ) -> impl Future<Output = Result<(), Self::Error>>;
+    /// Commits an offset of the letters' topic and its metadata for the `position_group`.
+    fn commit(&mut self, place: &Place, passed: &Passed) -> impl Future<Output = Result<(), Self::Error>>;
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -246,6 +242,8 @@ pub struct Replay {
     pub gone: Vec<(Place, Offset)>,
     /// For each partition of letters that wasn't replayed to its end: the letter in the way, and how to pass it.
     pub obstacles: Vec<String>,
+    /// For each partition that has deleted letters since the last replay: which.
+    pub expired: Vec<String>,
 }
 
 impl Replay {
@@ -288,11 +286,13 @@ impl Replay {
         mut passed: Passed,
         end: Offset,
     ) -> Result<Offset, C::Error> {
-        let (position_group, obstacles) = (position_group(&self.group), self.obstacles.len());
+        let obstacles = self.obstacles.len();
         let mut offsets = passed.offset()..end;
-        if self.mode == Mode::Write && !offsets.is_empty() {
+        let expired = passed.expired(place);
+        self.expired.extend(expired.clone());
+        if self.mode == Mode::Write && (!offsets.is_empty() || expired.is_some()) {
             // A user who may not commit must find out before any record is written.
-            client.commit(&position_group, place, &passed).await?;
+            client.commit(place, &passed).await?;
         }
         let mut cursor = Cursor { planned: passed.clone(), chosen_from: 0, spans: Vec::new() };
         while !offsets.is_empty() && self.letters() < self.letters_max && self.obstacles.len() == obstacles {
@@ -306,7 +306,7 @@ impl Replay {
                 if cursor.chosen_from == 0 {
                     passed.add(0..next);
                 }
-                client.commit(&position_group, place, &passed).await?;
+                client.commit(place, &passed).await?;
                 outcome?;
             }
             offsets.start = next;

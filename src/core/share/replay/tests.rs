@@ -35,7 +35,7 @@ impl ReplayClient for Client {
         .ok_or(())
     }
 
-    async fn commit(&mut self, _: &str, _: &Place, passed: &Passed) -> Result<(), ()> {
+    async fn commit(&mut self, _: &Place, passed: &Passed) -> Result<(), ()> {
         (self.committed, self.metadata) = (passed.offset(), passed.metadata());
         Ok(())
     }
@@ -190,4 +190,17 @@ fn replayed_ranges_are_cut_at_the_end_of_a_copy() {
         assert_eq!(cut_metadata("q.replay", 10, metadata, end).as_deref(), expected);
         assert_eq!(cut_metadata("q", 10, metadata, end), None);
     }
+}
+
+#[test]
+fn letters_that_were_deleted_before_their_replay_are_named_once() {
+    let (place, committed) = (("letters".to_owned(), 0), (1, "replayed 1+2 4+2".to_owned()));
+    let passed = Passed::read(Some(&committed), 9);
+    let named = passed.expired(&place).unwrap();
+    assert!(named.starts_with("up to 5 letters in letters:0@1-8 expired"), "{named}");
+    assert_eq!(Passed::read(Some(&committed), 1).expired(&place), None);
+    let (mut client, mut replay) = (Client::default(), Replay::default());
+    let outcome = std::pin::pin!(replay.run(&mut client, &place, passed, 10))
+        .poll(&mut Context::from_waker(Waker::noop()));
+    assert_eq!((outcome, replay.expired, client.committed), (Poll::Ready(Ok(10)), vec![named], 10));
 }

@@ -126,13 +126,15 @@ const SHARE_LAG = [
 
 function reason(row) {
   if (row.state === "held") return `${row.member ?? "A member that has left"}, for up to ${duration(row.ms)}`;
+  if (row.state === "parked") return "A release: it has used up its deliveries";
+  if (row.state === "delayed" && row.ms === null) return "A release: its header has no valid time";
   if (row.state === "delayed") return `Its time, in ${duration(row.ms)}`;
   return row.state === "blocked" ? `Offset ${row.predecessor}, which has its key` : "Its dead letter";
 }
 
 const WAITING = [
   ...LAG.slice(0, 2), counted("offset", "Offset", "number"),
-  { id: "state", title: "State", value: (row) => ["held", "delayed", "blocked"].indexOf(row.state), text: (row) => row.state },
+  { id: "state", title: "State", value: (row) => ["parked", "held", "delayed", "blocked"].indexOf(row.state), text: (row) => row.state },
   counted("deliveries", "Deliveries"), { id: "reason", title: "Waits for", text: reason },
 ];
 

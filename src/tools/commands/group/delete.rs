@@ -1,6 +1,6 @@
 //! `ringlog group delete` and `delete-offsets`.
 
-use super::{GroupKind, members, stored_offsets};
+use super::{GroupKind, members, share, stored_offsets};
 use crate::advice::{explain, or_problem};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::contents::{Selector, by_topic};
@@ -9,8 +9,10 @@ use crate::report::Report;
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::groups;
+use ringlog_admin::shares::{Position, known};
 use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
+use ringlog_metrics::Sum;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteGroups {
@@ -36,24 +38,48 @@ pub struct DeleteOffsets {
     pub(crate) brokers: BrokerFlags,
 }
 
-fn loss(group: &str, places: &[Place]) -> String {
+/// What a group loses with its positions in these partitions.
+async fn loss(
+    session: &mut Session,
+    kind: GroupKind,
+    group: &str,
+    places: &[Place],
+) -> Result<String, ClientError> {
     let topics: Vec<String> = by_topic(places).into_keys().map(str::to_owned).collect();
     let offsets = format!("group {group}: {}", counted(places.len(), "committed offset"));
-    if topics.is_empty() { offsets } else { format!("{offsets} in {}", named("topic", &topics)) }
+    if topics.is_empty() {
+        return Ok(offsets);
+    }
+    let offsets = format!("{offsets} in {}", named("topic", &topics));
+    if kind == GroupKind::Consumer {
+        return Ok(offsets);
+    }
+    let positions = share::positions(session, group, 0).await?;
+    let all = || places.iter().filter_map(|place| positions.get(place));
+    let waiting: Sum = all().map(|it: &Position| known(it.lag)).collect();
+    let waiting = waiting
+        .exact()
+        .map_or_else(|| "an unknown number of waiting jobs".to_owned(), |it| counted(it, "waiting job"));
+    Ok(match all().filter_map(|it| known(it.details.parked)).sum::<i64>() {
+        0 => format!("{offsets}, with {waiting}"),
+        parked => format!("{offsets}, with {waiting} and {}", counted(parked, "parked job")),
+    })
+}
+
+async fn loss_of_group(session: &mut Session, name: &str) -> Result<String, ClientError> {
+    let kind = GroupKind::of(&members::describe(session, name).await?);
+    let places = Vec::from_iter(kind.offsets(session, name).await?.into_keys());
+    loss(session, kind, name, &places).await
 }
 
 pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Result<Report, ClientError> {
     let (mut names, mut losses, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     let mut seen = SortedSet::new();
     for name in flags.groups.iter().filter(|name| seen.insert(*name)) {
-        let offsets = match members::describe(session, name).await {
-            Ok(info) => GroupKind::of(&info).offsets(session, name).await,
-            Err(error) => Err(error),
-        };
-        match offsets {
-            Ok(offsets) => {
+        match loss_of_group(session, name).await {
+            Ok(loss) => {
                 names.push(name.clone());
-                losses.push(loss(name, &offsets.into_keys().collect::<Vec<_>>()));
+                losses.push(loss);
             }
             Err(error) => problems.push(explain(&error)),
         }
@@ -83,7 +109,8 @@ pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Res
         let why = format!("{subject} has no committed offset there; see `ringlog group describe`");
         return Err(ClientError::Missing { what: "nothing was changed", why });
     }
-    if let Some(preview) = flags.confirm.review(session, &subject, &[loss(group, &places)]).await? {
+    let loss = loss(session, kind, group, &places).await?;
+    if let Some(preview) = flags.confirm.review(session, &subject, &[loss]).await? {
         return Ok(preview);
     }
     let problems = kind.delete_offsets(session, group, &places).await?;

@@ -13,19 +13,24 @@ use crate::settings::Resource;
 use bytes::Bytes;
 use clap::Args;
 use ringlog_admin::consumer::{Consumer, Found};
+use ringlog_admin::lock::GroupLock;
+use ringlog_admin::partitions;
 use ringlog_admin::retry::is_leader_moving;
 use ringlog_admin::routing::Transport as _;
 use ringlog_admin::settings::value_of;
 use ringlog_admin::shares::{self, LETTERS_TOPIC};
-use ringlog_admin::{groups, partitions};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime;
 use ringlog_share::replay::{Choice, Mode, Passed, Replay, ReplayClient, Stored, position_group, read_keys};
+use std::time::Duration;
 
 /// The most records that a replay names as gone.
 const GONE_NAMED_MAX: usize = 20;
+
+/// How long a command waits for another replay. That is longer than the lock of an interrupted one lasts by default.
+const LOCK_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Args)]
 pub struct ListLetters {
@@ -94,6 +99,45 @@ async fn refuse_copy(session: &mut Session, progress: &Progress) -> Result<(), C
     obstacle.map_or(Ok(()), |why| Err(ClientError::Missing { what: "nothing was changed", why }))
 }
 
+/// Waits until no other command replays or skips the group's letters.
+async fn lock(session: &mut Session, group: &str) -> Result<GroupLock, ClientError> {
+    let mut lock = GroupLock::new(position_group(group), session.world.random());
+    let (until, mut has_told) = (session.world.mono() + LOCK_WAIT, false);
+    while session.may_retry(until) {
+        let now = session.world.mono();
+        if let Some(epoch) = session.run(lock.take()).await? {
+            lock.note_held(epoch, now);
+            return Ok(lock);
+        } else if !std::mem::replace(&mut has_told, true) {
+            eprintln!("ringlog: waiting, because another replay of the group runs, or was just interrupted");
+        }
+        session.pause().await;
+    }
+    Err(ClientError::Missing {
+        what: "nothing was changed",
+        why: format!("another replay of group {group} is running"),
+    })
+}
+
+/// Changes the position of a group's replays under its lock. `change` gets the position as it is by then.
+async fn with_lock<T>(
+    session: &mut Session,
+    group: &str,
+    change: impl AsyncFnOnce(&mut Client<'_>, Progress) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let lock = lock(session, group).await?;
+    let mut client = Client { lock: Some(lock), ..Client::new(session) };
+    let outcome = match progress(client.session, group).await {
+        Ok(progress) => change(&mut client, progress).await,
+        Err(error) => Err(error),
+    };
+    if let Some(lock) = &client.lock {
+        // Otherwise the lock ends with its session.
+        _ = client.session.run(lock.release()).await;
+    }
+    outcome
+}
+
 fn plan(group: &str, records: &[Choice], letters_max: u64) -> Replay {
     let chosen = records.iter().map(|it| (it.clone(), false)).collect();
     Replay {
@@ -106,15 +150,14 @@ fn plan(group: &str, records: &[Choice], letters_max: u64) -> Replay {
 }
 
 async fn run(
-    session: &mut Session,
+    client: &mut Client<'_>,
     plan: &Replay,
     mode: Mode,
     progress: &Progress,
 ) -> Result<Replay, ClientError> {
-    let mut replay = Replay { mode, now_ms: session.world.wall_ms(), ..plan.clone() };
-    let mut client = Client::new(session);
+    let mut replay = Replay { mode, now_ms: client.session.world.wall_ms(), ..plan.clone() };
     for (place, (passed, end)) in progress {
-        replay.run(&mut client, place, passed.clone(), *end).await?;
+        replay.run(client, place, passed.clone(), *end).await?;
     }
     Ok(replay)
 }
@@ -122,7 +165,8 @@ async fn run(
 pub(super) async fn list(session: &mut Session, flags: &ListLetters) -> Result<Report, ClientError> {
     let progress = progress(session, &flags.group).await?;
     let plan = plan(&flags.group, &flags.records, u64::from(flags.limit) + 1);
-    let Replay { mut listed, obstacles, .. } = run(session, &plan, Mode::List, &progress).await?;
+    let Replay { mut listed, obstacles, expired, .. } =
+        run(&mut Client::new(session), &plan, Mode::List, &progress).await?;
     let has_more = listed.len() > flags.limit as usize;
     listed.truncate(flags.limit as usize);
     let uncopied = listed.iter().filter(|it| !it.has_copy).map(|it| (&it.record.0, it.record.1));
@@ -133,24 +177,23 @@ pub(super) async fn list(session: &mut Session, flags: &ListLetters) -> Result<R
         let key = if it.has_copy { it.key.into() } else { keys.of(&it.record.0, it.record.1) };
         table.row([name(&it.letter), name(&it.record), key]);
     }
-    Ok(keys
-        .noted_in(Report { problems: obstacles, ..Report::default() })
-        .fact("has more", has_more)
-        .table(table))
+    let report = keys.noted_in(Report { problems: obstacles, ..Report::default() });
+    Ok(with_expired(report, &expired).fact("has more", has_more).table(table))
+}
+
+fn with_expired(report: Report, expired: &[String]) -> Report {
+    if expired.is_empty() { report } else { report.fact("expired", expired) }
 }
 
 pub(super) async fn skip(session: &mut Session, flags: &SkipLetters) -> Result<Report, ClientError> {
     let group = &flags.group;
     let before = progress(session, group).await?;
     refuse_copy(session, &before).await?;
-    let (mut after, mut losses) = (before.clone(), Vec::new());
+    let mut losses = Vec::new();
     for choice in &flags.letters {
         if before.iter().all(|(place, (_, end))| choice.within(place, *end).is_none_or(|it| it.is_empty())) {
             let why = format!("the dead-letter topic of group {group} has no {choice}");
             return Err(ClientError::Missing { what: "nothing was changed", why });
-        }
-        for (place, (passed, end)) in &mut after {
-            passed.add(choice.within(place, *end).unwrap_or_default());
         }
         losses.push(format!("no replay will run the letters of {choice}"));
     }
@@ -159,12 +202,22 @@ pub(super) async fn skip(session: &mut Session, flags: &SkipLetters) -> Result<R
     {
         return Ok(preview);
     }
-    let mut client = Client::new(session);
-    for (place, (passed, _)) in after.iter().filter(|(place, it)| before[*place] != **it) {
-        client.commit(&position_group(group), place, passed).await?;
-    }
+    let skip = async |client: &mut Client<'_>, now: Progress| {
+        let mut expired = Vec::new();
+        for (place, (passed, _)) in now {
+            // Letters that have come since the question stay.
+            let (mut after, end) = (passed.clone(), before.get(&place).map_or(0, |(_, end)| *end));
+            flags.letters.iter().for_each(|choice| after.add(choice.within(&place, end).unwrap_or_default()));
+            if after != passed {
+                expired.extend(passed.expired(&place));
+                client.commit(&place, &after).await?;
+            }
+        }
+        Ok(expired)
+    };
+    let expired = with_lock(session, group, skip).await?;
     let names: Vec<String> = flags.letters.iter().map(Choice::to_string).collect();
-    Ok(Report::default().fact("skipped", &names[..]))
+    Ok(with_expired(Report::default().fact("skipped", &names[..]), &expired))
 }
 
 pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Result<Report, ClientError> {
@@ -180,12 +233,17 @@ pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Resu
     for topic in plan.destinations() {
         plan.hazards.extend(session.run(shares::replay_hazard(&topic)).await?.map(|why| (topic, why)));
     }
-    let counted = run(session, &plan, Mode::Count, &progress).await?;
+    let counted = run(&mut Client::new(session), &plan, Mode::Count, &progress).await?;
     let subject = format!("the letters of group {group}");
     if let Some(preview) = flags.confirm.without_loss().review(session, &subject, &counted.steps()).await? {
         return Ok(Report { problems: problems(&counted), ..preview });
     }
-    let replay = run(session, &plan, Mode::Write, &progress).await?;
+    let write = async |client: &mut Client<'_>, mut now: Progress| {
+        // Letters that have come since the question stay.
+        now.iter_mut().for_each(|(place, (_, end))| *end = progress.get(place).map_or(0, |(_, end)| *end));
+        run(client, &plan, Mode::Write, &now).await
+    };
+    let replay = with_lock(session, group, write).await?;
     let report = Report { problems: problems(&replay), ..Report::default() };
     Ok(report.fact("replayed", replay.letters() as usize - replay.gone.len()))
 }
@@ -206,7 +264,13 @@ fn problems(replay: &Replay) -> Vec<String> {
     let missed =
         replay.chosen.iter().filter(|(it, is_found)| has_read_all && it.offsets.is_some() && !is_found);
     let missed = missed.map(|(it, _)| format!("{it} has no letter that waits for a replay"));
-    (!gone.is_empty()).then_some(problem).into_iter().chain(replay.obstacles.clone()).chain(missed).collect()
+    (!gone.is_empty())
+        .then_some(problem)
+        .into_iter()
+        .chain(replay.expired.clone())
+        .chain(replay.obstacles.clone())
+        .chain(missed)
+        .collect()
 }
 
 /// The keys of listed records. They are fetched as by any consumer, so a user without Read on the topic doesn't see them.
@@ -250,6 +314,8 @@ struct Client<'a> {
     consumer: Consumer,
     /// The leaders of the partitions that get records.
     leaders: SortedMap<Place, i32>,
+    /// Only a client that has the lock may write.
+    lock: Option<GroupLock>,
 }
 
 impl<'a> Client<'a> {
@@ -258,7 +324,18 @@ impl<'a> Client<'a> {
             session,
             consumer: Consumer::new(consumer_conf(Isolation::ReadUncommitted)),
             leaders: SortedMap::new(),
+            lock: None,
         }
+    }
+
+    async fn keep_lock(&mut self) -> Result<(), ClientError> {
+        let now = self.session.world.mono();
+        if let Some(lock) = &mut self.lock
+            && let Some(renewal) = lock.renew(now)
+        {
+            lock.note_held(self.session.run(renewal).await?, now);
+        }
+        Ok(())
     }
 }
 
@@ -277,6 +354,7 @@ impl ReplayClient for Client<'_> {
     async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ClientError> {
         let until = self.session.retry_until();
         loop {
+            self.keep_lock().await?;
             if !self.leaders.contains_key(place) {
                 let leader = self.session.leaders(std::slice::from_ref(place)).await?.into_keys().next();
                 self.leaders.extend(leader.map(|leader| (place.clone(), leader)));
@@ -290,8 +368,9 @@ impl ReplayClient for Client<'_> {
         }
     }
 
-    async fn commit(&mut self, group: &str, place: &Place, passed: &Passed) -> Result<(), ClientError> {
-        let offsets = SortedMap::from([(place.clone(), passed.offset())]);
-        self.session.run(groups::commit_with_metadata(group, &offsets, None, &passed.metadata())).await
+    async fn commit(&mut self, place: &Place, passed: &Passed) -> Result<(), ClientError> {
+        self.keep_lock().await?;
+        let lock = self.lock.as_ref().expect("a client that writes has the lock");
+        self.session.run(lock.commit(place, passed.offset(), &passed.metadata())).await
     }
 }

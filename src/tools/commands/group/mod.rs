@@ -57,9 +57,9 @@ pub enum GroupCommand {
     Delete(DeleteGroups),
     /// Delete the committed offsets of a group for topics that it no longer reads.
     DeleteOffsets(DeleteOffsets),
-    /// List the records of a share group that members hold, or that wait for their time, their key or their dead letter.
+    /// List the records of a share group that members hold, or that wait for their time, their key, their dead letter or an operator.
     Records(ListRecords),
-    /// End the locks and delays of chosen records of a share group, so that they are delivered now.
+    /// Deliver chosen records of a share group now, although they are held, delayed or parked.
     Release(ChangeRecords),
     /// Let a share group skip chosen records, or all that wait. Members may be running. Other groups still get the records.
     Remove(ChangeRecords),

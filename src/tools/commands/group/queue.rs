@@ -32,6 +32,8 @@ enum State {
     Blocked = RecordState::Blocked as isize,
     /// The record waits for its dead letter.
     Dead = RecordState::Dead as isize,
+    /// The record has used up its deliveries, and waits for a release or a removal.
+    Parked = RecordState::Parked as isize,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -125,7 +127,8 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     let report = keys.noted_in(Report { problems, ..Report::default() }).fact("unfinished", sum(|it| it.lag));
     let report =
         report.fact("held", sum(|it| it.details.locks)).fact("delayed", sum(|it| it.details.delayed));
-    Ok(report.fact("blocked", sum(|it| it.details.blocked)).table(table))
+    let report = report.fact("blocked", sum(|it| it.details.blocked));
+    Ok(report.fact("parked", sum(|it| it.details.parked)).table(table))
 }
 
 pub(super) async fn set_paused(
@@ -174,11 +177,7 @@ pub(super) async fn change(
         steps.push(action.step(choice));
     }
     let (confirm, fact, kind) = match action {
-        RecordAction::Release => (
-            flags.confirm.without_loss(),
-            "released",
-            "held or delayed among those that the group has reached",
-        ),
+        RecordAction::Release => (flags.confirm.without_loss(), "released", "held, delayed or parked"),
         RecordAction::Remove => (flags.confirm.clone(), "removed", "unfinished"),
     };
     if let Some(preview) = confirm.review(session, &format!("group {group}"), &steps).await? {
