@@ -227,14 +227,13 @@ fn exposure(name: &str, text: &str) -> Option<&'static str> {
 
 #[test]
 fn only_its_own_file_reaches_the_fields_of_an_owner() {
-    let (_, rest) = tree::text("docs/ARCHITECTURE.md").split_once("\n## Who owns which state\n").unwrap();
-    let section = rest.split("\n## ").next().unwrap();
-    let rows: Vec<_> = section.lines().filter(|line| line.starts_with("| `")).collect();
-    assert!(!rows.is_empty(), "the section has tables");
-    let pattern = regex(r"^\| `(\w+)` \| `(src/\S+\.rs)` \|");
+    let rows: Vec<_> = tree::text("tests/repo/owners.txt").lines().collect();
+    assert!(!rows.is_empty(), "the owners were found");
     assert_none(rows.into_iter().filter_map(|row| {
-        let Some(found) = pattern.captures(row) else { return Some(format!("not a type and a file: {row}")) };
-        exposure(&found[1], tree::text(&found[2])).map(|why| format!("{} in {}: {why}", &found[1], &found[2]))
+        let Some((file, name)) = row.split_once(' ') else {
+            return Some(format!("not a file and a type: {row}"));
+        };
+        exposure(name, tree::text(file)).map(|why| format!("{name} in {file}: {why}"))
     }));
     let private = "pub struct A<T> {\n    /// pub\n    a: T,\n}\npub struct B(pub u8);\nmod tests;";
     assert_eq!(exposure("A", private), None);

@@ -1,6 +1,6 @@
 //! The replicas on this shard. A storage engine has their logs, and does all work on files (`ringlog-storage`).
 //!
-//! `Partitions` only passes each message on. `docs/ARCHITECTURE.md` says which type owns which state.
+//! `Partitions` only passes each message on to the type that owns the state.
 //!
 //! | file | duty |
 //! |---|---|

@@ -7,7 +7,7 @@
 //! helper threads. Large requests are processed in steps (`pauses`), and their memory is counted (`request_memory`).
 //! `share` has the steps of share groups. `observations` and `fetch_offsets` remember what requests show for a diagnosis.
 //!
-//! `Requests` has no state of its own. `docs/ARCHITECTURE.md` says which type owns which state.
+//! `Requests` has no state of its own. It passes each step of a request to the type that owns the state.
 
 mod authentication;
 mod calls;
