@@ -13,7 +13,7 @@ class Load:
     def __init__(self, bootstrap, topic, seconds, out, rate=1000, words=()):
         self.out = Path(out)
         self.process = subprocess.Popen(
-            [RINGLOG_LOAD, "produce", "--bootstrap", bootstrap, "--topic", topic, "--replication", "-1",
+            [RINGLOG_LOAD, "produce", "--bootstrap", bootstrap, "--topic", topic, "--replicas", "-1",
              "--rate", str(rate), "--size", "200", "--duration", f"{seconds}s", "--warmup", "0s",
              "--interval", "50ms", "--verify", "--allow-saturated", "--quiet", "--request-timeout", "2s",
              "--out", str(self.out), *words],

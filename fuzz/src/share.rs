@@ -1,13 +1,13 @@
 //! The fuzz target for what share groups store, and the seeds for their calls between brokers.
 
 use bytes::Bytes;
-use ringlog_base::{Call, LeaderEpoch, Now, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{Call, Now, PartitionIndex, TopicId, TopicPartition};
 use ringlog_share::call::{
-    Chunk, GroupAction, Heartbeat, LoadedState, Refresh, ShareGroupReply, ShareReply, ShareRequest,
-    StateEpoch, StateOp, StateWrite,
+    Chunk, GroupAction, Heartbeat, LoadedState, NOT_STARTED, PersistCall, PersistOp, Refresh,
+    ShareGroupReply, ShareReply, ShareRequest, StateEpoch, StateOp, StateWrite,
 };
 use ringlog_share::{
-    GroupContext, LogEpochs, STATE_TOPIC, ShareGroup, SharePartition, ShareRecord, ShareSettings, StateRecord,
+    GroupContext, LogEpochs, ShareGroup, SharePartition, ShareRecord, ShareSettings, StateRecord,
 };
 use ringlog_wire::Reader;
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
@@ -28,7 +28,7 @@ fn step(group: &mut ShareGroup, action: &GroupAction) -> (ShareGroupReply, Vec<S
         is_reversed: &|_| false,
         now_ms: 0,
         log_end: EPOCH.0,
-        topic: &|name| (name != STATE_TOPIC).then_some((PARTITION.topic, 1)),
+        topic: &|_| Some((PARTITION.topic, 1)),
         topic_name: &|_| Some("t".into()),
         leader: &|_| ringlog_base::NodeId(1),
         has_room: &|_| true,
@@ -55,7 +55,7 @@ pub fn share_state(mut data: &[u8]) {
     }
     group.start();
     for state in group.summaries().collect::<Vec<_>>() {
-        let load = GroupAction::State(state.partition, StateOp::Load(LeaderEpoch(i32::MAX)));
+        let load = GroupAction::State(state.partition, StateOp::Open(NOT_STARTED));
         let (ShareGroupReply::State(ShareReply::Loaded(state)), _) = step(&mut group, &load) else {
             panic!("a listed state can be loaded")
         };
@@ -81,8 +81,8 @@ fn chunks() -> Vec<Chunk> {
     vec![(-1, times.into()), (0, runs.clone().into()), (2, runs.into()), (i64::MAX, notes.into())]
 }
 
-fn write() -> StateOp {
-    StateOp::Write(StateWrite {
+fn write() -> PersistOp {
+    PersistOp::Write(StateWrite {
         epoch: EPOCH,
         version: 1,
         start: 0,
@@ -103,7 +103,8 @@ pub fn seed() -> Vec<u8> {
     };
     let joins =
         Heartbeat { request, client_id: "c".into(), client_host: "h".into(), settings: SETTINGS.clone() };
-    let actions = [GroupAction::Heartbeat(Box::new(joins)), GroupAction::State(PARTITION, write())];
+    let actions =
+        [GroupAction::Heartbeat(Box::new(joins)), GroupAction::State(PARTITION, StateOp::Open(3000))];
     let encode = |(key, value): StateRecord| {
         let value = value.unwrap_or_default();
         let lengths = [key.len(), value.len()].map(|bytes| u8::try_from(bytes).expect("a short record"));
@@ -122,8 +123,12 @@ pub fn calls() -> Vec<Call<ShareRequest>> {
         has_members: true,
         listed: 1,
     });
-    let ops =
-        [state(StateOp::Load(LeaderEpoch(1))), state(write()), refresh, ShareRequest::Append("batch".into())];
+    let ops = [
+        state(StateOp::Open(1)),
+        ShareRequest::Persist(PersistCall { group: "g".into(), partition: PARTITION, op: write() }),
+        refresh,
+        ShareRequest::Append("batch".into()),
+    ];
     ops.map(|op| Call { partition: PARTITION, op }).into()
 }
 

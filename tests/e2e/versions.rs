@@ -37,4 +37,7 @@ fn a_cluster_of_version_33_is_refused_until_its_version_is_raised() {
     log.entries.push(LogEntry { index, term: log.term, data, members: None });
     write(&log);
     launch.start().stop();
+    let log = read_log(&read()[0].clone().into(), NodeId(1)).unwrap();
+    let next = log.entries.iter().find(|entry| entry.index > index && !entry.data.is_empty()).unwrap();
+    assert_eq!(next.data[1..4], [VERSION, 0, 35], "version 34 is raised before any other change");
 }

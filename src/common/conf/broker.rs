@@ -411,13 +411,9 @@ mod tests {
 
     #[test]
     fn an_unknown_durability_is_refused_with_the_valid_ones() {
-        for (value, advice) in
-            [("none", "durable, replicated"), ("fast", "write durability = \"replicated\"")]
-        {
-            let mut layers = ConfigLayers::default();
-            layers.set("durability", value, ValueSource::Flag("the test".to_owned()));
-            let problems = BrokerConf::check(layers, 512 << 20).err().unwrap_or_default().concat();
-            assert!(problems.contains(advice), "{problems}");
-        }
+        let mut layers = ConfigLayers::default();
+        layers.set("durability", "none", ValueSource::Flag("the test".to_owned()));
+        let problems = BrokerConf::check(layers, 512 << 20).err().unwrap_or_default().concat();
+        assert!(problems.contains("durable, replicated"), "{problems}");
     }
 }

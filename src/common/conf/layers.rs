@@ -118,10 +118,6 @@ impl ConfigLayers {
         if has_reference(name, value) {
             return self.problems.push(format!("{name} ({source}): {NO_REFERENCES}"));
         }
-        if (name, value) == ("durability", "fast") {
-            let why = "this mode has a new name: write durability = \"replicated\"";
-            return self.problems.push(format!("{name} = {value} ({source}): {why}"));
-        }
         if let Some((listener, key)) = listener_key(name) {
             return match key.kind.check(value) {
                 Ok(()) => {

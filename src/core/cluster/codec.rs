@@ -274,7 +274,7 @@ struct ErrorLast;
 struct Unclean;
 /// A partition with offline replicas.
 struct WithOffline;
-/// A broker whose only listener is `Endpoint::PLAINTEXT`. 0.3.0 writes this shorter layout.
+/// A broker whose only listener is `Endpoint::PLAINTEXT`. Logs of 0.3.0 have this shorter layout.
 struct OneListener;
 
 impl OneListener {

@@ -4,7 +4,6 @@ use crate::command::Command;
 use crate::decide::decide;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
-use crate::version::MetadataVersion;
 use ringlog_base::{LeaderEpoch, NodeId, SortedMap, SortedSet, TopicPartition};
 use ringlog_metrics::condition::DemotionReason;
 use std::time::Duration;
@@ -55,8 +54,7 @@ impl Handover {
         if self.until.is_some() && commands.iter().any(|command| would_unfence(state, command)) {
             return HandoverStep::Discard;
         }
-        let limit = commands.iter().filter_map(time_limit).min();
-        let Some(limit) = limit.filter(|_| state.metadata_version() >= MetadataVersion::V0_4) else {
+        let Some(limit) = commands.iter().filter_map(time_limit).min() else {
             return HandoverStep::Execute { late: Vec::new() };
         };
         let moves = moves_by_leader(state, commands);

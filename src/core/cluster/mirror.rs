@@ -84,7 +84,7 @@ impl Mirror {
     }
 }
 
-/// What a mirror answers for, beyond the topics that it copies. It needs `MetadataVersion::V0_4`.
+/// What a mirror answers for, beyond the topics that it copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorScope {
     pub omissions: Vec<Omission>,
@@ -227,7 +227,7 @@ pub enum MirrorCommand {
         acls: Vec<AclBinding>,
     },
     /// Replace the settings of a group, if they are still `from`, and the copy of `topic` hasn't ended. Settings that were
-    /// read after that end are `is_final`. Needs `MetadataVersion::V0_4`.
+    /// read after that end are `is_final`.
     FollowGroup {
         group: Str,
         from: SortedMap<String, String>,

@@ -87,7 +87,7 @@ pub enum OmissionCause {
 }
 
 impl ClusterState {
-    /// Whether all nodes can read omissions as codes. Otherwise they get the layout of `MetadataVersion::V0_4`.
+    /// Whether all nodes can read omissions as codes. Otherwise they get the layout of `MetadataVersion::OLDEST`.
     #[must_use]
     pub fn codes_omissions(&self) -> bool {
         self.metadata_version() >= MetadataVersion::V0_5

@@ -223,7 +223,7 @@ mod tests {
         };
         let (partition, clean) = (PartitionIndex(0), PartitionEntry { unclean_epoch: None, ..entry.clone() });
         vec![
-            MetadataRecord::Version(MetadataVersion::OLDEST),
+            MetadataRecord::Version(MetadataVersion::V0_3),
             MetadataRecord::History(HistoryId([9; 16])),
             MetadataRecord::Broker { id: node(1), entry: broker },
             MetadataRecord::Broker { id: node(2), entry: other },

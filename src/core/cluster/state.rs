@@ -367,8 +367,8 @@ impl ClusterState {
                 self.frozen.remove(topic);
                 self.reversals.remove(topic);
                 self.losses.retain(|key, _| key.topic != *topic);
-                // A log may begin before its version was raised, and nodes of 0.3.0 must reach the same state.
-                if self.version >= MetadataVersion::OLDEST {
+                // A log may begin before its version was raised, and its replay must reach the state of its snapshots.
+                if self.version >= MetadataVersion::V0_3 {
                     self.deleted_topics.insert(*topic, self.applied);
                 }
             }

@@ -1,7 +1,7 @@
 //! What the metadata knows of the object store (`docs/adr/0055-tiered-storage.md`). Each partition has an entry of a fixed
 //! size, however long its log is. The index of its records is in the store.
 
-use crate::{ClusterState, MetadataRecord, MetadataVersion, Topic, is_internal_topic};
+use crate::{ClusterState, MetadataRecord, Topic, is_internal_topic};
 use ringlog_base::{LeaderEpoch, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 
 pub(crate) const ENABLE_KEY: &str = "remote.storage.enable";
@@ -302,17 +302,13 @@ impl Topic {
 }
 
 impl ClusterState {
-    /// Whether a topic's partitions may have heads. Version 0.3.0 tiers a mirrored topic only from its promotion on.
+    /// Whether a topic's partitions may have heads.
     #[must_use]
     pub fn is_tiered(&self, topic: TopicId) -> bool {
         let tier = self.tier();
-        match tier.enabled.contains(&topic) {
-            true => self.metadata_version() >= MetadataVersion::V0_4 || self.read_only(topic).is_none(),
-            false => {
-                tier.has_topics()
-                    && tier.status.saved_epoch > 0
-                    && self.topic_by_id(topic).is_some_and(Topic::has_group_state)
-            }
-        }
+        tier.enabled.contains(&topic)
+            || tier.has_topics()
+                && tier.status.saved_epoch > 0
+                && self.topic_by_id(topic).is_some_and(Topic::has_group_state)
     }
 }

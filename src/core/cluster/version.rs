@@ -17,11 +17,11 @@ impl MetadataVersion {
     /// if a later record has raised it.
     pub(crate) const INITIAL: MetadataVersion = MetadataVersion(33);
 
-    /// The version of 0.3.0.
-    pub const OLDEST: MetadataVersion = MetadataVersion(34);
+    /// The version of 0.3.0, and the lowest whose metadata opens. The active controller raises it to `OLDEST`.
+    pub const V0_3: MetadataVersion = MetadataVersion(34);
 
-    /// The version of 0.4.0. `docs/operations.md` lists the features that need it.
-    pub const V0_4: MetadataVersion = MetadataVersion(35);
+    /// The version of 0.4.0, and the lowest that this build speaks with other nodes.
+    pub const OLDEST: MetadataVersion = MetadataVersion(35);
 
     /// The version of 0.5.0.
     pub const V0_5: MetadataVersion = MetadataVersion(36);
@@ -114,8 +114,8 @@ mod tests {
     fn two_nodes_agree_on_the_highest_version_that_both_speak() {
         let agreed = |min, max| VersionRange { min, max }.agreed();
         assert_eq!(VersionRange::UNNAMED.agreed(), None);
-        assert_eq!(agreed(32, 33), None);
-        assert_eq!(agreed(33, 34), Some(MetadataVersion::OLDEST));
+        assert_eq!(agreed(33, 34), None);
+        assert_eq!(agreed(34, 35), Some(MetadataVersion::OLDEST));
         assert_eq!(agreed(33, 40), Some(MetadataVersion::NEWEST));
         assert_eq!((agreed(37, 40), agreed(7, 31)), (None, None));
     }

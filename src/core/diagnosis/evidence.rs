@@ -55,15 +55,7 @@ const LASTING: [&str; 3] = [CERTIFICATES, "ringlog_node::key_server", "ringlog_n
 const CERTIFICATES: &str = "ringlog_node::certificates";
 
 fn is_in(modules: &[&str], line: &LoggedLine) -> bool {
-    // In 0.3.0, the parts of a shard were modules of one package, and the storage engine's modules had other names.
-    let renamed = line
-        .module
-        .replace("storage::store::engine", "storage::engine::shared")
-        .replace("storage::store", "storage::engine")
-        .replace("shard::objects", "shard_tiering::objects")
-        .replace("shard::partitions::roles", "shard_replicas::roles")
-        .replace("shard::", "shard_");
-    modules.iter().any(|module| line.module.starts_with(module) || renamed.starts_with(module))
+    modules.iter().any(|module| line.module.starts_with(module))
 }
 
 /// Equal lines of several nodes.

@@ -39,8 +39,7 @@ pub struct Report {
     pub addresses: Vec<String>,
     /// The disks of the nodes that have answered.
     pub disks: Vec<DiskUse>,
-    /// An entry for each registered broker, whether it has answered or not. A report of 0.3.0 has no entries.
-    #[serde(default)]
+    /// An entry for each registered broker, whether it has answered or not.
     pub storage: SortedMap<i32, StorageWork>,
     /// The brokers that haven't answered, each with the addresses that it advertises.
     pub silent: SortedMap<i32, Vec<String>>,

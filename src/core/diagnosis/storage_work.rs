@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The sum of `Condition::FilesMissing` and `Condition::Erasure` over the shards of a broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageWork {
-    /// Every shard has opened its logs and has answered. A broker of 0.3.0 never has.
+    /// Every shard has opened its logs and has answered.
     pub is_complete: bool,
     /// Repairs are in progress, and may find more missing files.
     pub is_repairing: bool,

@@ -15,7 +15,7 @@ pub const TRANSACTIONS_MAX: usize = 16;
 pub enum MirrorCall {
     /// Report on the partitions of a mirror that the receiver leads.
     Report { mirror: Str },
-    /// Like `Report`, without the partitions. This call needs `MetadataVersion::V0_4`.
+    /// Like `Report`, without the partitions.
     Findings { mirror: Str },
     /// Describe logs that the receiver leads, and look an epoch up in each.
     Outline { epochs: Vec<(TopicPartition, LeaderEpoch)> },
@@ -27,7 +27,7 @@ pub enum MirrorCall {
     Raise { is_final: bool, log_starts: Vec<(TopicPartition, Offset)> },
     /// List the offsets that a mirror has stored at the receiver's coordinators, and keep them from expiring.
     Keep { mirror: Str },
-    /// Like `Commit`, for share groups. The reply may have notes. This call and the next two need `MetadataVersion::V0_4`.
+    /// Like `Commit`, for share groups. The reply may have notes.
     StoreShares { is_final: bool, groups: Vec<GroupStarts> },
     /// List the mirrored states of share groups, in `stored`.
     ListShares,

@@ -4,7 +4,7 @@ use crate::Findings;
 use crate::topics::subject;
 use ringlog_admin::settings::{Setting, value_of};
 use ringlog_base::{SortedMap, TopicId};
-use ringlog_cluster::{ClusterState, MetadataVersion};
+use ringlog_cluster::ClusterState;
 use ringlog_conf::{EffectiveConf, TopicConf};
 
 const ENABLE: &str = "remote.storage.enable";
@@ -50,7 +50,6 @@ pub fn adopt(
     }
     let why = match () {
         () if !has_store => "this cluster has no remote.storage.url",
-        () if cluster.metadata_version() < MetadataVersion::V0_4 => "metadata.version isn't raised yet",
         () if !is_new && !cluster.is_tiered(id) => "the copy lacks remote.storage.enable=true",
         () => return,
     };

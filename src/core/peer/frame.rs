@@ -11,7 +11,7 @@ use std::fmt;
 /// agree on their versions in that request.
 pub const VERSION: i16 = 2;
 
-/// The correlation ID of Raft messages whose sender wants no reply. 0.3.0 replies all the same.
+/// The correlation ID of Raft messages whose sender wants no reply.
 pub const UNCONFIRMED: i32 = -1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use ringlog_cluster::{HistoryId, VersionRange};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
 /// The length of an encoded profile. A later build may append fields.
-pub(super) const PROFILE_BYTES: u32 = 22;
+pub(super) const PROFILE_BYTES: u32 = 21;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeProfile {
@@ -41,8 +41,6 @@ impl NodeProfile {
         w.i16(self.versions.max);
         w.bool(self.history.is_some());
         w.uuid(&self.history.unwrap_or_default().0);
-        // 0.3.0 reads this flag as support for `__share_group_state`, and refuses a broker without it.
-        w.bool(true);
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {

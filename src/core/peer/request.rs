@@ -137,12 +137,12 @@ pub enum PeerRequest {
     Recall(Vec<(Str, MemberKey)>),
     /// Sent only if a mirror exists.
     Mirror(MirrorCall),
-    /// Asks for the receiver's work with the object store. Sent only if a topic was tiered. 0.3.0 closes the connection.
+    /// Asks for the receiver's work with the object store. Sent only if a topic was tiered.
     Backup {
         /// The sender has failed to save the metadata or to sweep, and the receiver should take over.
         hands_over: bool,
     },
-    /// The active controller is about to take these partitions from the receiver. It needs `MetadataVersion::V0_4`.
+    /// The active controller is about to take these partitions from the receiver.
     HandOver(Vec<LeaderMove>),
     /// An operator's query about the state of the receiver.
     OperatorQuery(Query),

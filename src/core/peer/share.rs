@@ -65,8 +65,6 @@ fn put_subject<'a>(code: i8, group: &str, partition: TopicPartition, w: &'a mut 
 fn put_request(w: &mut Writer, request: &ShareRequest) {
     match request {
         ShareRequest::State { group, partition, op } => match op {
-            StateOp::Load(leader_epoch) => put_subject(1, group, *partition, w).i32(leader_epoch.0),
-            StateOp::Write(write) => Peer::put(put_subject(2, group, *partition, w), write),
             StateOp::FindMembers(members) => Peer::put(put_subject(20, group, *partition, w), members),
             StateOp::Open(start) => put_subject(6, group, *partition, w).i64(*start),
             StateOp::Verify(generation) => put_subject(7, group, *partition, w).i64(generation.0),
@@ -99,12 +97,10 @@ fn put_request(w: &mut Writer, request: &ShareRequest) {
 fn read_request(r: &mut Reader) -> Decoded<ShareRequest> {
     let code = r.i8()?;
     Ok(match code {
-        1 | 2 | 6 | 7 | 20 => ShareRequest::State {
+        6 | 7 | 20 => ShareRequest::State {
             group: r.string(true)?.detached(),
             partition: r.topic_partition()?,
             op: match code {
-                1 => StateOp::Load(LeaderEpoch(r.i32()?)),
-                2 => StateOp::Write(Peer::get(r)?),
                 6 => StateOp::Open(r.i64()?),
                 20 => StateOp::FindMembers(Peer::get(r)?),
                 _ => StateOp::Verify(StateEpoch(r.i64()?)),
@@ -150,8 +146,6 @@ pub(super) fn examples() -> (Vec<Call<ShareRequest>>, Vec<ShareReply>) {
         })
     };
     let ops = [
-        state(StateOp::Load(LeaderEpoch(9))),
-        state(StateOp::Write(write.clone())),
         refresh(0),
         ShareRequest::Append("batch".into()),
         refresh(20),

@@ -12,7 +12,7 @@ use raft::eraftpb::{self, EntryType, MessageType};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
 const VERSION: i8 = 2;
-/// The layout of messages without members. 0.3.0 sends it too.
+/// The layout of messages without members.
 const VERSION_WITHOUT_MEMBERS: i8 = 1;
 const REQUEST_LOG: i8 = 0;
 const LEADER_LOG: i8 = 1;

@@ -82,11 +82,8 @@ pub enum StateOp {
     Open(Offset),
     /// Succeeds if this is the present generation. FENCED_STATE_EPOCH is certain, even from a deposed coordinator.
     Verify(StateEpoch),
-    /// Reply with the `Presence` of each lock holder. Needs `MetadataVersion::V0_4`.
+    /// Reply with the `Presence` of each lock holder.
     FindMembers(Vec<MemberKey>),
-    /// Like `PersistOp::Load`. Only a leader of 0.3.0 sends this and `Write`, while `__share_group_state` can't be created.
-    Load(LeaderEpoch),
-    Write(StateWrite),
 }
 
 /// What a group's coordinator knows about the holder of a lock.
@@ -132,7 +129,7 @@ pub enum ShareRequest {
     Persist(PersistCall),
     /// To a consumed partition.
     Refresh(Refresh),
-    /// To a consumed partition. The reply comes when the change is durable. Needs `MetadataVersion::V0_4`.
+    /// To a consumed partition. The reply comes when the change is durable.
     Intervene(Intervention),
     /// To a partition of a dead letter topic: append this batch with `acks=all`.
     Append(Bytes),

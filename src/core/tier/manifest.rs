@@ -2,7 +2,7 @@
 //! epochs follows it in the same object, and only a new replica reads that.
 //!
 //! The state of many producers would outweigh a quiet partition's records. The manifest then refers to an earlier state, and
-//! a new replica replays the blocks since. Version 0.3.0 ignores the fields after the state's checksum.
+//! a new replica replays the blocks since. Manifests of 0.3.0 end with the state's checksum.
 
 use crate::codec::{Decoded, checksum, encode, read_list, reader};
 use crate::{Block, Entry, Index};

@@ -89,7 +89,7 @@ async fn follow(
     }
 }
 
-/// Sets a request, or removes it. A broker of 0.3.0 refuses all changes of its settings while they have a request.
+/// Sets a request, or removes it.
 async fn set(session: &mut Session, id: i32, name: &str, value: Option<String>) -> Result<(), ClientError> {
     let (mut changes, name) = (Changes::default(), name.to_owned());
     match value {
@@ -100,7 +100,7 @@ async fn set(session: &mut Session, id: i32, name: &str, value: Option<String>) 
 }
 
 fn silent(id: i32) -> String {
-    format!("broker {id} doesn't run, is starting, or is too old for this command")
+    format!("broker {id} doesn't run, or is starting")
 }
 
 fn bytes_left(work: &StorageWork) -> Cell {

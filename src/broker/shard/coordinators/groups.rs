@@ -338,18 +338,13 @@ impl CoordinatorHost<GroupCoordinator> {
         }
     }
 
-    /// Brokers of release 0.3.0 would take a partition without a commit for one with a negative offset.
-    pub(super) fn lists_uncommitted(&self) -> bool {
-        self.node().view().read().metadata_version() >= ringlog_cluster::MetadataVersion::V0_4
-    }
-
     pub(super) fn commits(&self, group: Option<&str>, mut skip: usize, most: usize) -> Vec<CommittedOffset> {
         let now_ms = self.node().now().mono_ms;
-        let (mut commits, with_uncommitted) = (Vec::new(), self.lists_uncommitted());
+        let mut commits = Vec::new();
         for activity in Activity::ALL {
             self.for_each_ready(|coordinator| {
                 coordinator.list_committed_offsets(
-                    Listing { activity, group, with_uncommitted },
+                    Listing { activity, group },
                     now_ms,
                     &mut skip,
                     most,

@@ -104,11 +104,10 @@ impl Coordinators {
     /// The progress of at most `most` committed offsets, without the first `skip`.
     pub fn read_progress(&self, mut skip: usize, most: usize) -> Vec<ReadProgress> {
         let (now, mut list) = (self.node.now(), Vec::new());
-        let with_uncommitted = self.groups.lists_uncommitted();
         for activity in Activity::ALL {
             self.groups.for_each_ready(|it| {
                 it.list_progress(
-                    ringlog_group::Listing { activity, group: None, with_uncommitted },
+                    ringlog_group::Listing { activity, group: None },
                     now,
                     &mut skip,
                     most,

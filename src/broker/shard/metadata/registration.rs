@@ -11,7 +11,7 @@ use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
 use ringlog_cluster::{
     Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, HeartbeatReply, LOG_DIRS_KEY,
-    LastRun, MetadataVersion, Registration,
+    LastRun, Registration,
 };
 use ringlog_conf::ValueSource;
 use ringlog_shard_context::message::{ShardMessage, ToPartitions};
@@ -85,10 +85,6 @@ impl BrokerLifecycle {
             matches!(broker_epoch::last(&self.node, &self.dirs).await, Some(LastRun::Crashed(_)));
         let mut epoch = self.register(incarnation, None).await;
         let dirs = &self.node.info().log_dirs;
-        if dirs.are_several() && self.quorum.metadata_version() < MetadataVersion::V0_4 {
-            self.quorum.give_up(format!("log.dirs: several directories need metadata.version {}. Start with the first directory alone, and \
-                 run `ringlog cluster version --raise` when all nodes are upgraded", MetadataVersion::V0_4));
-        }
         if self.quorum.has_given_up() {
             return;
         }

@@ -9,7 +9,7 @@ use super::{calls, inspection, plan, promoter, survey};
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ErrorCode, TopicId, plural};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Omission, Phase, decide,
+    Command, CommandError, CommandOutcome, Mirror, MirrorCommand, Omission, Phase, decide,
 };
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Facts, State, Subject};
@@ -122,15 +122,8 @@ impl Job<'_> {
             .map(Into::into)
             .collect();
         self.findings = coverage.findings;
-        let can_store = cluster.metadata_version() >= MetadataVersion::V0_4;
-        let can_accept = can_store || action == Action::Failover;
-        self.response.left_out.retain(|_| can_accept);
-        if !subjects.is_empty() && !can_accept {
-            return Err(invalid("Accepting needs `ringlog cluster version --raise`."));
-        }
         let goes_ahead = !self.request.validate_only && !self.findings.has_error();
-        Ok((goes_ahead && can_store && !subjects.is_empty())
-            .then_some(MirrorCommand::Accept { mirror, subjects }))
+        Ok((goes_ahead && !subjects.is_empty()).then_some(MirrorCommand::Accept { mirror, subjects }))
     }
 
     /// Checks a new or changed mirror against its source. A change that keeps the source needs no answer of it, so that a
@@ -269,10 +262,6 @@ impl Job<'_> {
             _ => !topics.is_empty(),
         };
         coverage::recall(&cluster, name, is_wanted, &mut self.findings);
-        if cluster.metadata_version() < MetadataVersion::V0_4 {
-            let text = "the metadata.version isn't raised, so share groups and the settings of groups weren't copied, and no list says what else is left out";
-            self.findings.note(coverage::MIRROR, text);
-        }
         let stored = &cluster.mirror_scope(name).omissions;
         if !topics.is_empty() && stored.contains(&Omission::POSITIONS_PENDING) {
             self.findings.omit(Omission::POSITIONS_PENDING);

@@ -8,7 +8,7 @@ use ringlog_admin::settings::{self, Resource};
 use ringlog_admin::shares::LETTERS_TOPIC;
 use ringlog_admin::{Refusal, api};
 use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
-use ringlog_cluster::{Command, CommandOutcome, MetadataVersion, MirrorCommand};
+use ringlog_cluster::{Command, CommandOutcome, MirrorCommand};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_mirror::call::{MirrorCall, MirrorReply};
 use ringlog_mirror::group_settings::{self, Configs, FOLLOWED_DEFAULTS};
@@ -16,9 +16,6 @@ use ringlog_mirror::offsets::{CopiedEnds, subject};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
-
-pub(super) const NEEDS_UPGRADE: &str = "the settings of groups and the positions of share groups are copied only after the \
-                                        metadata.version of this cluster is raised";
 
 /// The settings that a group has here, and those that it should get.
 struct Change {
@@ -139,10 +136,6 @@ async fn store(
     (ends, round): (&CopiedEnds, Round),
     findings: &mut Findings,
 ) -> Result<(), Problem> {
-    if node.view().read().metadata_version() < MetadataVersion::V0_4 {
-        changes.iter().for_each(|it| findings.left_out(subject(&it.group), NEEDS_UPGRADE));
-        return Ok(());
-    }
     let groups = changes.iter().map(|it| it.group.clone()).collect();
     let moved = calls::ask_coordinators(node, MirrorCall::FindMoved { groups }).await?.refused;
     let phase = |topic: TopicId| node.view().read().mirrored(topic).map(|it| it.phase);

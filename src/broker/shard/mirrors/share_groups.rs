@@ -2,14 +2,14 @@
 
 use super::calls;
 use super::delivery::Delivery;
-use super::group_settings::{self, NEEDS_UPGRADE};
+use super::group_settings;
 use super::groups::{GROUPS_AT_ONCE, Round, SourceGroup, create_group_topic, explain_failure};
 use super::source::{Source, problem_of};
 use ringlog_admin::groups::GroupType;
 use ringlog_admin::{CoordinatorType, api, cluster, shares};
 use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicPartition, join_all};
-use ringlog_cluster::{MetadataVersion, NO_LEADER};
+use ringlog_cluster::NO_LEADER;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_mirror::call::{GroupStarts, MirrorCall, MirrorReply};
@@ -43,8 +43,7 @@ pub(super) async fn copy_with_settings(
     let at_end = group_settings::copy(source, (view, selection), listed, (ends, round), findings).await;
     let at_end = at_end.map_err(|problem| findings.problem(GROUP_SETTINGS, problem)).unwrap_or_default();
     let (node, mut copied) = (source.node().clone(), SortedSet::new());
-    let is_upgraded = node.view().read().metadata_version() >= MetadataVersion::V0_4;
-    let stores = is_upgraded && round != Round::DryRun;
+    let stores = round != Round::DryRun;
     let stored = if stores { list_stored(&node, selection, ends).await } else { Ok(Stored::new()) };
     let knows_stored = stored.is_ok();
     let stored = stored.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
@@ -53,13 +52,9 @@ pub(super) async fn copy_with_settings(
             let read = read(source, (coordinator, some), &at_end, (ends, round), findings).await;
             let Ok(starts) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
             copied.extend(starts.iter().map(|it| it.group.clone()));
-            if !is_upgraded {
-                starts.iter().for_each(|it| findings.left_out(subject(&it.group), NEEDS_UPGRADE));
-            } else {
-                let stored = some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key)));
-                let positions = Positions { offsets: Vec::new(), starts };
-                delivery.deliver(source, (positions, knows_stored.then(|| stored.collect())), findings).await;
-            }
+            let stored = some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key)));
+            let positions = Positions { offsets: Vec::new(), starts };
+            delivery.deliver(source, (positions, knows_stored.then(|| stored.collect())), findings).await;
         }
     }
     copied

@@ -3,7 +3,7 @@
 use super::calls;
 use super::source::Source;
 use ringlog_base::NodeId;
-use ringlog_cluster::{MetadataVersion, Mirror};
+use ringlog_cluster::Mirror;
 use ringlog_mirror::Finding;
 use ringlog_mirror::call::MirrorCall;
 use ringlog_shard_context::node::NodeContext;
@@ -40,10 +40,7 @@ pub(super) async fn is_needed(node: &Rc<NodeContext>, mirror: &Mirror) -> bool {
         .collect();
     let [first, between @ .., last] = &active[..] else { return false };
     let reports = async |broker: NodeId, finding: Finding| {
-        let (mirror, is_current) =
-            (mirror.name.clone(), node.view().read().metadata_version() >= MetadataVersion::V0_4);
-        let call = if is_current { MirrorCall::Findings { mirror } } else { MirrorCall::Report { mirror } };
-        let reply = calls::call(node, broker, call).await;
+        let reply = calls::call(node, broker, MirrorCall::Findings { mirror: mirror.name.clone() }).await;
         reply.is_some_and(|it| it.findings.contains(&finding))
     };
     if *last != node.id()

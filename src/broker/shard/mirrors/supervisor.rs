@@ -12,7 +12,7 @@ use super::{calls, log_starts, standby, survey};
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedMap, SortedSet, TopicId, plural};
 use ringlog_cluster::{
-    ClusterState, Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
+    ClusterState, Command, CommandOutcome, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
 };
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::absences::Absences;
@@ -239,7 +239,7 @@ impl Supervisor {
         }
         let mut omissions = omissions::revise(&known, round, &evidence);
         omissions.retain(|it| !coverage::is_mended(&self.node.view().read(), &mirror, it));
-        if omissions != known && self.node.view().read().metadata_version() >= MetadataVersion::V0_4 {
+        if omissions != known {
             let is_coded = self.node.view().read().codes_omissions();
             self.command(vec![MirrorCommand::NoteOmissions { mirror, omissions, is_coded }]).await;
         }

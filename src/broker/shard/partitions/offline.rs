@@ -9,7 +9,7 @@ use super::set_aside::is_replica;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Origin, SortedMap, SortedSet, TopicPartition};
-use ringlog_cluster::{Command, MetadataVersion, PartitionEntry, ReplicaHealth, owner_shard};
+use ringlog_cluster::{Command, PartitionEntry, ReplicaHealth, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
@@ -80,7 +80,7 @@ impl OfflineReplicas {
             match () {
                 () if !is_replica(&node.view().read(), key, node.id()) => {}
                 () if is_elsewhere => homeless.push(key),
-                () if self.can_report() && is_relied_on(node, key) && is_old() => doubted.push(key),
+                () if is_relied_on(node, key) && is_old() => doubted.push(key),
                 () => present.push(key),
             }
         }
@@ -89,14 +89,10 @@ impl OfflineReplicas {
         ([homeless, doubted].concat(), present)
     }
 
-    fn can_report(&self) -> bool {
-        self.node.view().read().metadata_version() >= MetadataVersion::V0_4
-    }
-
     /// Whether a log that no directory has may be on a disk that isn't there.
     fn may_be_elsewhere(&self, key: TopicPartition, marks: &FoundMarks) -> bool {
         let (view, me, dirs) = (self.node.view().read(), self.node.id(), &self.node.info().log_dirs);
-        let Some(entry) = view.partition(key).filter(|_| self.can_report()) else { return false };
+        let Some(entry) = view.partition(key) else { return false };
         // The marks on a disk that the last process didn't use say nothing of that process's logs.
         let is_latest = view.broker(me).is_some_and(|it| it.is_standalone() || it.resumed_epoch.is_some());
         let is_needed = is_relied_on(&self.node, key) || entry.replicas == [me];

@@ -165,9 +165,6 @@ impl PeerLink {
         self.last_frame_at.set(now);
         let mut place = None;
         let (number, reply) = read_reply(frame, |number| {
-            if number == UNCONFIRMED {
-                return Some(PeerRequestKind::Raft);
-            }
             place = self.fetches.borrow().iter().position(|(own, _)| *own == number);
             place.map(|_| PeerRequestKind::Fetch).or_else(|| Some(self.waiting.borrow().get(&number)?.kind))
         })?;
@@ -286,12 +283,11 @@ mod tests {
     }
 
     #[test]
-    fn unconfirmed_messages_have_a_bound_and_tolerate_the_reply_of_an_older_node() {
+    fn unconfirmed_messages_have_a_bound() {
         let (link, mut pieces) = (PeerLink::default(), Vec::new());
         (0..2 * PEER_CALLS_MAX).for_each(|_| link.tell(&vote(), START));
         assert!(block_on(link.take_outgoing(&mut pieces)));
         assert_eq!(pieces.concat(), write_request(&vote(), UNCONFIRMED).concat().repeat(PEER_CALLS_MAX));
-        assert_eq!(link.take_frame(frame(&PeerReply::Raft, UNCONFIRMED), START), Ok(None));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
-use ringlog_cluster::MetadataVersion;
 use ringlog_conf::TopicConf;
 use ringlog_conf::share::takes_letters;
 use ringlog_io::resize_work_memory;
@@ -91,10 +90,7 @@ impl Background {
     pub(super) fn check_holders(self: &Rc<Self>, hosted: &Rc<Hosted>) {
         let asked_ms = self.site.node.now().mono_ms;
         let holders = hosted.look(|it| it.key_holders(asked_ms)).unwrap_or_default();
-        if holders.is_empty()
-            || self.site.node.view().read().metadata_version() < MetadataVersion::V0_4
-            || self.is_checking_holders.replace(true)
-        {
+        if holders.is_empty() || self.is_checking_holders.replace(true) {
             return;
         }
         let (this, hosted) = (self.clone(), hosted.clone());

@@ -59,7 +59,7 @@ impl Witnesses {
             let is_known =
                 |id: &NodeId| self.answers.borrow().get(id).map(|it| it.epoch) == Some(others[id].0);
             let ask = async |id: &NodeId| match node
-                .call(*id, PeerLane::Backup, PeerRequest::Backup { hands_over: false })
+                .call(*id, PeerLane::Operators, PeerRequest::Backup { hands_over: false })
                 .await
             {
                 Ok(PeerReply::Backup { defaults, .. }) => {

@@ -101,12 +101,12 @@ mod tests {
     fn only_the_levels_of_this_build_are_accepted() {
         let (mut fixture, invalid) = (Fixture::new(), ErrorCode::InvalidUpdateVersion.code());
         let mut update = |levels: &[_], validate_only| update(&mut fixture, levels, validate_only);
-        assert_eq!(update(&[(METADATA_VERSION, 34)], true), (0, 33));
-        assert_eq!(update(&[(METADATA_VERSION, 34), ("share.version", 1)], false), (invalid, 33));
-        assert_eq!(update(&[(METADATA_VERSION, 34)], false), (0, 34));
-        assert_eq!(update(&[(METADATA_VERSION, 34), ("group.version", 1)], false), (0, 34));
-        for wrong in [(METADATA_VERSION, 33), (METADATA_VERSION, 36), ("group.version", 0)] {
-            assert_eq!(update(&[wrong], false), (invalid, 34));
+        assert_eq!(update(&[(METADATA_VERSION, 35)], true), (0, 33));
+        assert_eq!(update(&[(METADATA_VERSION, 35), ("share.version", 1)], false), (invalid, 33));
+        assert_eq!(update(&[(METADATA_VERSION, 35)], false), (0, 35));
+        assert_eq!(update(&[(METADATA_VERSION, 35), ("group.version", 1)], false), (0, 35));
+        for wrong in [(METADATA_VERSION, 34), (METADATA_VERSION, 37), ("group.version", 0)] {
+            assert_eq!(update(&[wrong], false), (invalid, 35));
         }
     }
 }

@@ -7,7 +7,6 @@
 use super::{Api, Context, Failure, Plan, call, call_leaders, change_states};
 use crate::{authorize_topics, resolve_by_name};
 use ringlog_base::{Call, ErrorCode, PartitionIndex, SortedSet, TopicId};
-use ringlog_cluster::MetadataVersion;
 use ringlog_group::call::GroupReply;
 use ringlog_security::acl::AclOperation;
 use ringlog_share::call::{
@@ -60,11 +59,6 @@ fn intervene(context: &Context<'_>, group: Str, chosen: &ChosenRecords) -> Resul
     let action =
         [RecordAction::Release, RecordAction::Remove].into_iter().find(|it| *it as i8 == chosen.action);
     let action = action.filter(|_| (0..=upto).contains(&from)).ok_or(ErrorCode::InvalidRequest)?;
-    if context.cluster.metadata_version() < MetadataVersion::V0_4 {
-        return Err(
-            (ErrorCode::UnsupportedVersion, "This needs metadata.version 35. Finish the upgrade.").into()
-        );
-    }
     let list = call(context, &group, GroupAction::ListOffsets);
     Ok(crate::group::send_calls(vec![list], move |context, mut replies| {
         let state = match replies.remove(0) {

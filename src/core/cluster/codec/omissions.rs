@@ -1,11 +1,11 @@
-//! The two layouts of a mirror's omissions: as codes, and as the texts that `MetadataVersion::V0_4` stores.
+//! The two layouts of a mirror's omissions: as codes, and as the texts that `MetadataVersion::OLDEST` stores.
 
 use super::{Long, Metadata};
 use crate::{MirrorScope, Omission, OmissionCause, OmittedSubject};
 use ringlog_wire::layout::Format;
 use ringlog_wire::{enums, structs, values};
 
-/// The layout of `MetadataVersion::V0_4`.
+/// The layout of `MetadataVersion::OLDEST`.
 pub(super) struct Worded;
 
 /// These bytes stand for causes in the layout `Worded`. They are part of the format, and not messages.
@@ -94,7 +94,7 @@ mod tests {
             Omission { subject: OmittedSubject::Hidden, cause: OmissionCause::Reported("w".into()) },
         ];
         let scope = MirrorScope { omissions, accepted: vec!["group g".into()], expects_topics: true };
-        for (version, bytes) in [(MetadataVersion::V0_4, WORDED), (MetadataVersion::V0_5, CODED)] {
+        for (version, bytes) in [(MetadataVersion::OLDEST, WORDED), (MetadataVersion::V0_5, CODED)] {
             let (mut state, mut writer) = (ClusterState::new("c"), Writer::new());
             state.apply(&MetadataRecord::Version(version));
             let record = state.scope_record(&"m".into(), scope.clone());

@@ -77,7 +77,7 @@ fn commands() -> Vec<Command> {
     let endpoints = vec![Endpoint { listener: "INSIDE".into(), host: "a".into(), port: 1 }];
     vec![
         Command::FoundCluster { history: HistoryId([9; 16]) },
-        Command::RaiseVersion { version: MetadataVersion::OLDEST, validate_only },
+        Command::RaiseVersion { version: MetadataVersion::V0_3, validate_only },
         demote(None),
         demote(Some(Demotion { reason: DemotionReason::Disk, can_follow: true })),
         Command::RemoveFollower { leader: NodeId(1), follower: NodeId(2) },

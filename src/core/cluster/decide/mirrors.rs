@@ -6,8 +6,8 @@ use crate::mirror::{
     is_followed_setting,
 };
 use crate::{
-    ClusterState, CommandError, CommandOutcome, MetadataRecord, MetadataVersion, NewTopic, OMISSIONS_MAX,
-    Omission, OmittedSubject, PartitionEntry, Topic,
+    ClusterState, CommandError, CommandOutcome, MetadataRecord, NewTopic, OMISSIONS_MAX, Omission,
+    OmittedSubject, PartitionEntry, Topic,
 };
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, SortedMap, SortedSet, TopicId,
@@ -27,12 +27,6 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
             let now = find_mirror(state, &name)?;
             let source = source.map_or_else(|| now.source.clone(), |source| *source);
             let reopens = rules.topics != now.rules.topics;
-            if reopens && state.has_mirror_ended(&name) && state.metadata_version() < MetadataVersion::V0_4 {
-                return refuse(
-                    ErrorCode::UnsupportedVersion,
-                    "A promoted mirror takes further topics only after `ringlog cluster version --raise`.",
-                );
-            }
             let mut records = change_scope(state, &name, |it| it.expects_topics |= reopens);
             records.push(MetadataRecord::Mirror(Box::new(Mirror { source, rules: *rules, ..now.clone() })));
             records
@@ -148,7 +142,7 @@ pub(super) fn change_scope(
 ) -> Vec<MetadataRecord> {
     let mut scope = state.mirror_scope(name).clone();
     change(&mut scope);
-    let is_due = scope != *state.mirror_scope(name) && state.metadata_version() >= MetadataVersion::V0_4;
+    let is_due = scope != *state.mirror_scope(name);
     Vec::from_iter(is_due.then(|| state.scope_record(name, scope)))
 }
 

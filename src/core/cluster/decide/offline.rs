@@ -1,13 +1,12 @@
 //! Decides on replicas whose log directory has failed, is gone, or has returned (KIP-858).
 
+use super::Decided;
 use super::brokers::find_broker_with_epoch;
-use super::{Decided, refuse};
 use crate::change::{Election, StateOverrides};
 use crate::command::{CommandOutcome, ReplicaHealth};
 use crate::entry::{PartitionEntry, without};
 use crate::state::ClusterState;
-use crate::version::MetadataVersion;
-use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, SortedMap, TopicPartition};
+use ringlog_base::{BrokerEpoch, NodeId, SortedMap, TopicPartition};
 
 /// An offline replica leaves the ISR like the replica of a fenced broker. If it was the last one, it stays eligible, and the
 /// partition has no leader until the directory returns or an operator asks for an unclean election.
@@ -18,12 +17,6 @@ pub(super) fn report(
     replicas: Vec<(TopicPartition, ReplicaHealth)>,
 ) -> Decided {
     find_broker_with_epoch(state, id, epoch)?;
-    if state.metadata_version() < MetadataVersion::V0_4 {
-        return refuse(
-            ErrorCode::UnsupportedVersion,
-            format!("offline replicas need metadata.version {}", MetadataVersion::V0_4),
-        );
-    }
     let change = |(key, health): (TopicPartition, ReplicaHealth)| {
         let entry = state.partition(key).filter(|entry| entry.replicas.contains(&id))?;
         let mut wish = PartitionEntry { offline: without(&entry.offline, &[id]), ..entry.clone() };

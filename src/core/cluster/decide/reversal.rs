@@ -4,8 +4,8 @@
 use super::mirrors::{Records, change_scope, create, epoch_above, raise_epoch};
 use super::refuse;
 use crate::{
-    ClusterState, MetadataRecord, MetadataVersion, Mirror, MirrorScope, MirroredPartition, MirroredTopic,
-    Omission, Phase, Reversal, Topic, TopicToReverse,
+    ClusterState, MetadataRecord, Mirror, MirrorScope, MirroredPartition, MirroredTopic, Omission, Phase,
+    Reversal, Topic, TopicToReverse,
 };
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
@@ -17,10 +17,6 @@ fn refuse_changed() -> Records {
 
 /// Raises the leader epochs too, so a leader in the current epoch of a frozen topic is known to append nothing.
 pub(super) fn freeze(state: &ClusterState, topics: &[TopicId], until_ms: i64) -> Records {
-    if state.metadata_version() < MetadataVersion::V0_4 {
-        let why = "A reversal needs a newer metadata.version. Finish the upgrade of this cluster first.";
-        return refuse(ErrorCode::UnsupportedVersion, why);
-    }
     let mut records = Vec::new();
     for &id in topics {
         let Some(topic) = state.topic_by_id(id).filter(|_| state.read_only(id).is_none()) else {

@@ -3,8 +3,8 @@
 use super::{Decided, refuse, topics};
 use crate::tier::{ENABLE_KEY, is_set, sets_compaction};
 use crate::{
-    Claim, ClusterState, CommandError, CommandOutcome, EPOCH_LEAD, MetadataRecord, MetadataVersion, NewTopic,
-    TierChange, TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
+    Claim, ClusterState, CommandError, CommandOutcome, EPOCH_LEAD, MetadataRecord, NewTopic, TierChange,
+    TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
 };
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, SortedMap, TopicId, TopicPartition};
 
@@ -109,12 +109,10 @@ fn restore_topic(
     let new =
         NewTopic { name, id, partitions: count, replication_factor, assignment: SortedMap::new(), configs };
     let (mut records, _) = topics::create(state, new, false)?;
-    // Nodes of 0.3.0 must reach the same state.
-    let lead = if state.metadata_version() < MetadataVersion::V0_4 { EPOCH_LEAD } else { RESTORE_LEAD };
     for (record, old) in records[1..].iter_mut().zip(&partitions) {
         if let MetadataRecord::Partition { entry, .. } = record {
             // Clients ignore a lower epoch than they hold, and the old cluster may have elected leaders after its snapshot.
-            entry.leader_epoch = LeaderEpoch(old.leader_epoch.0.saturating_add(lead));
+            entry.leader_epoch = LeaderEpoch(old.leader_epoch.0.saturating_add(RESTORE_LEAD));
             entry.isr = vec![entry.leader];
         }
     }

@@ -30,7 +30,7 @@ pub(super) fn raise(state: &ClusterState, version: MetadataVersion, validate_onl
         return Ok((Vec::new(), CommandOutcome::Done));
     }
     let mut records = vec![MetadataRecord::Version(version)];
-    if current < MetadataVersion::V0_4 && version >= MetadataVersion::V0_4 {
+    if current < MetadataVersion::OLDEST && version >= MetadataVersion::OLDEST {
         // Share groups weren't copied so far, and the source may be gone before they are.
         for mirror in
             state.mirrors().filter(|it| !it.rules.groups.is_empty() && !state.has_mirror_ended(&it.name))

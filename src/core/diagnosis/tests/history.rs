@@ -85,7 +85,7 @@ fn a_controller_that_fences_all_others_is_the_suspect() {
 
 #[test]
 fn a_symptom_without_a_cause_shows_the_grouped_warnings_about_its_broker() {
-    let line = |text| logged("ringlog_shard::replication::leaders", false, 2, text);
+    let line = |text| logged("ringlog_shard_replication::leaders", false, 2, text);
     let facts = with(out_of_sync(healthy(), 2), 1, line("no progress with broker 2 for 10 s"));
     let facts = with(with(facts, 3, line("no progress with broker 2 for 12 s")), 3, line("about broker 21"));
     let found = only(&facts, Kind::FollowerBehind, Level::Warning, &[]);

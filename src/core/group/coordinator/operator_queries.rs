@@ -53,8 +53,6 @@ pub struct Listing<'a> {
     pub activity: Activity,
     /// `None` stands for all groups.
     pub group: Option<&'a str>,
-    /// Whether the partitions that a group reads without a commit are listed too.
-    pub with_uncommitted: bool,
 }
 
 fn listed_offset(committed: &OffsetAndMetadata, topic: TopicId) -> Offset {
@@ -104,7 +102,7 @@ impl GroupCoordinator {
     /// `skip` offsets are omitted, and `skip` is reduced by the number omitted. The entries of a group follow each other.
     pub fn list_committed_offsets(
         &self,
-        Listing { activity, group, with_uncommitted }: Listing<'_>,
+        Listing { activity, group }: Listing<'_>,
         now_ms: u64,
         skip: &mut usize,
         most: usize,
@@ -115,9 +113,7 @@ impl GroupCoordinator {
                 return;
             }
             let owners = self.owners(id);
-            if with_uncommitted {
-                fill(list, self.uncommitted(id, &owners).chain(self.shared(id)), skip, most);
-            }
+            fill(list, self.uncommitted(id, &owners).chain(self.shared(id)), skip, most);
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);
                 *skip -= skipped;
@@ -187,7 +183,7 @@ impl GroupCoordinator {
     /// Appends the progress of all committed offsets to `list`. `skip` and `most` work as in `list_committed_offsets`.
     pub fn list_progress(
         &self,
-        Listing { activity, group, with_uncommitted }: Listing<'_>,
+        Listing { activity, group }: Listing<'_>,
         now: Now,
         skip: &mut usize,
         most: usize,
@@ -216,7 +212,7 @@ impl GroupCoordinator {
                 standing_ms: settled_ms,
                 ..ReadProgress::default()
             });
-            fill(list, uncommitted.take_while(|_| with_uncommitted), skip, most);
+            fill(list, uncommitted, skip, most);
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);
                 *skip -= skipped;

@@ -86,7 +86,7 @@ pub(crate) fn put_query(w: &mut Writer, query: &Query) {
 
 /// Decodes the body of a request. A query that this build can't read is no error, because an error ends the connection.
 pub(crate) fn read_query(r: &mut Reader) -> Result<Query, DecodeError> {
-    Ok(read_body(r)?.and_then(|body| decode(body).ok()).unwrap_or(Query::Unknown))
+    Ok(decode(read_body(r)?).unwrap_or(Query::Unknown))
 }
 
 /// Encodes the body of a reply.
@@ -99,11 +99,10 @@ pub(crate) fn put_answers(w: &mut Writer, answers: &[EncodedAnswer]) {
 
 /// Decodes the body of a reply.
 pub(crate) fn read_answers(r: &mut Reader) -> Result<Vec<EncodedAnswer>, DecodeError> {
-    let Some(body) = read_body(r)? else { return Ok(vec![Answer::Unknown.encode()]) };
-    array(&mut Reader::for_request(body), true, |r| r.bytes(true).map(EncodedAnswer))
+    array(&mut Reader::for_request(read_body(r)?), true, |r| r.bytes(true).map(EncodedAnswer))
 }
 
-/// Writes an empty text, then the body as a tagged field. The text has no use, but 0.3.0 expects it.
+/// Writes an empty text, then the body as a tagged field.
 fn put_body(w: &mut Writer, body: &[u8]) {
     w.nullable_bytes(Some(&[]), true);
     w.uvarint(1);
@@ -112,8 +111,8 @@ fn put_body(w: &mut Writer, body: &[u8]) {
     w.raw(body);
 }
 
-/// Reads the body that `put_body` wrote. `None` if the field is missing.
-fn read_body(r: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
+/// Reads the body that `put_body` wrote.
+fn read_body(r: &mut Reader) -> Result<Bytes, DecodeError> {
     r.bytes(true)?;
     let mut body = None;
     r.tagged_fields(|tag, r| {
@@ -122,7 +121,7 @@ fn read_body(r: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
         }
         Ok(tag == BODY_TAG)
     })?;
-    Ok(body)
+    body.ok_or(DecodeError::Value)
 }
 
 struct Queries;

@@ -5,7 +5,7 @@ use ringlog_base::{PartitionIndex, TopicId};
 use ringlog_group::rebalance_history::{PartitionMove, RebalanceCause, RebalanceReason};
 use ringlog_metrics::activity::{ApiActivity, ClientActivity, DiskSpace, StageActivity, TopicActivity};
 use ringlog_metrics::layout::{Broker, Partition, Topic};
-use ringlog_wire::{Reader, Writer};
+use ringlog_wire::Reader;
 use std::time::Duration;
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(3) };
@@ -261,22 +261,6 @@ fn a_condition_of_a_later_build_is_skipped() {
     let at = bytes.len() - 3;
     bytes[at] = 99;
     assert_eq!(EncodedAnswer(bytes.into()).decode(), answer(vec![Condition::Starting]));
-}
-
-#[test]
-fn a_node_that_speaks_text_is_understood_as_unknown() {
-    let with_text = |header: Bytes, text: &str| {
-        let mut w = Writer::new();
-        w.raw(&header);
-        w.nullable_bytes(Some(text.as_bytes()), true);
-        w.no_tagged_fields();
-        Bytes::from(w.into_pieces().concat())
-    };
-    assert_eq!(
-        query_in(with_text(request_frame(Query::Apis).slice(..REQUEST_HEADER), "why\ng")),
-        Query::Unknown
-    );
-    assert_eq!(answers_in(with_text(reply_frame(&[]).slice(..REPLY_HEADER), "")), [Answer::Unknown]);
 }
 
 #[test]

@@ -9,12 +9,12 @@ mod mirrored;
 #[cfg(test)]
 mod tests;
 
+use crate::MemberKey;
 use crate::call::{
     GroupAction, NOT_STARTED, Presence, ShareGroupReply, ShareReply, StateEpoch, StateOp, StateSummary,
 };
 use crate::records::{Content, GroupHeader, Records, ShareRecord, StateHeader, StateRecord};
 use crate::state::{STATE_BYTES, StoredState};
-use crate::{MemberKey, STATE_TOPIC};
 use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
 use ringlog_base::{ErrorCode, NodeId, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
@@ -258,7 +258,7 @@ impl ShareGroup {
         op: &StateOp,
         context: &mut GroupContext<'_>,
     ) -> Result<ShareReply, ErrorCode> {
-        let (state, has_moved) = (self.states.get_mut(&partition), (context.topic)(STATE_TOPIC).is_some());
+        let state = self.states.get_mut(&partition);
         let records = &mut Records { group: &self.id, out: &mut context.records };
         let header = state.as_ref().and_then(|state| state.header);
         if let StateOp::Verify(generation) = op
@@ -269,12 +269,10 @@ impl ShareGroup {
             return Err(ErrorCode::FencedStateEpoch);
         }
         let (state, header) = state.zip(header).ok_or(ErrorCode::GroupIdNotFound)?;
-        let before = state.bytes();
-        // A write is never refused for lack of memory, because it may be the one that frees some. The leader has the limit.
-        let reply = match (op, has_moved) {
-            (StateOp::Verify(_), _) => Ok(ShareReply::Done),
-            (StateOp::FindMembers(asked), _) => return Ok(ShareReply::Members(self.presence_of(asked))),
-            (StateOp::Open(start), true) => {
+        match op {
+            StateOp::Verify(_) => Ok(ShareReply::Done),
+            StateOp::FindMembers(asked) => Ok(ShareReply::Members(self.presence_of(asked))),
+            StateOp::Open(start) => {
                 let mut opened = StateHeader { is_mirrored: false, ..header };
                 if header.end == NOT_STARTED && *start != NOT_STARTED {
                     (opened.start, opened.end) = (*start, *start);
@@ -284,18 +282,7 @@ impl ShareGroup {
                 }
                 state.read().map(ShareReply::Loaded)
             }
-            (StateOp::Load(leader), false) => {
-                state.load(partition, *leader, StateEpoch(context.log_end), records).map(ShareReply::Loaded)
-            }
-            (StateOp::Write(write), false) => {
-                state.write(partition, write, records).map(|()| ShareReply::Done)
-            }
-            (StateOp::Write(_), true) => Err(ErrorCode::FencedStateEpoch),
-            // The leader and the coordinator will soon agree on whether the topic exists.
-            (StateOp::Open(_), false) | (StateOp::Load(_), true) => Err(ErrorCode::CoordinatorLoadInProgress),
-        };
-        self.state_bytes = self.state_bytes + state.bytes() - before;
-        reply
+        }
     }
 
     fn reset_state(

@@ -16,7 +16,6 @@ struct Fixture {
     log: Vec<StateRecord>,
     now_ms: u64,
     partitions: i32,
-    has_state_topic: bool,
 }
 
 fn replay<'a>(records: impl Iterator<Item = &'a StateRecord>) -> ShareGroup {
@@ -37,23 +36,14 @@ fn load(group: &ShareGroup) -> Option<LoadedState> {
 
 impl Fixture {
     fn new() -> Self {
-        Fixture {
-            group: ShareGroup::new("g".into()),
-            log: Vec::new(),
-            now_ms: 0,
-            partitions: 2,
-            has_state_topic: false,
-        }
+        Fixture { group: ShareGroup::new("g".into()), log: Vec::new(), now_ms: 0, partitions: 2 }
     }
 
     fn step(&mut self, action: &GroupAction) -> ShareGroupReply {
         let mut context = GroupContext {
             now_ms: self.now_ms,
             log_end: self.log.len() as Offset,
-            topic: &|name| {
-                (name == "t" || self.has_state_topic && name == STATE_TOPIC)
-                    .then_some((TOPIC, self.partitions))
-            },
+            topic: &|name| (name == "t").then_some((TOPIC, self.partitions)),
             topic_name: &|id| (id == TOPIC).then(|| "t".into()),
             leader: &|_| NodeId(1),
             is_reversed: &|_| false,
@@ -63,6 +53,11 @@ impl Fixture {
         };
         let reply = self.group.step(action, &mut context);
         self.log.append(&mut context.records);
+        self.check_replay();
+        reply
+    }
+
+    fn check_replay(&self) {
         let is_last =
             |(at, (key, _)): &(usize, &StateRecord)| self.log[at + 1..].iter().all(|(other, _)| other != key);
         let compacted =
@@ -75,7 +70,6 @@ impl Fixture {
             [replay(self.log.iter()), replay(compacted)].each_ref().map(facts),
             [&self.group; 2].map(facts)
         );
-        reply
     }
 
     /// The epoch, the interval, and the partitions if the response has an assignment.
@@ -110,17 +104,33 @@ impl Fixture {
         reply
     }
 
-    fn load(&mut self, leader_epoch: i32) -> StateEpoch {
-        let ShareReply::Loaded(state) = self.state(StateOp::Load(LeaderEpoch(leader_epoch))) else {
-            panic!("refused")
-        };
-        state.epoch
+    /// Changes the first state as a share coordinator does. Logs of 0.3.0 have such changes among the group's records.
+    fn change<T>(&mut self, change: impl FnOnce(&mut StoredState, &mut Records<'_>) -> T) -> T {
+        let state = self.group.states.get_mut(&FIRST).unwrap();
+        let before = state.bytes();
+        let result = change(state, &mut Records { group: "g", out: &mut self.log });
+        self.group.state_bytes = self.group.state_bytes + state.bytes() - before;
+        self.check_replay();
+        result
     }
-}
 
-fn write(epoch: StateEpoch, version: i64, replaces_from: i64, chunks: &[(i64, &'static str)]) -> StateOp {
-    let chunks = chunks.iter().map(|(number, bytes)| (*number, Bytes::from(*bytes))).collect();
-    StateOp::Write(StateWrite { epoch, version, start: 0, end: version, replaces_from, chunks })
+    fn load(&mut self, leader_epoch: i32) -> Result<StateEpoch, ErrorCode> {
+        let epoch = StateEpoch(self.log.len() as Offset);
+        self.change(|state, records| state.load(FIRST, LeaderEpoch(leader_epoch), epoch, records))
+            .map(|it| it.epoch)
+    }
+
+    fn write(
+        &mut self,
+        epoch: StateEpoch,
+        version: i64,
+        replaces_from: i64,
+        chunks: &[(i64, &'static str)],
+    ) -> Result<(), ErrorCode> {
+        let chunks = chunks.iter().map(|(number, bytes)| (*number, Bytes::from(*bytes))).collect();
+        let write = StateWrite { epoch, version, start: 0, end: version, replaces_from, chunks };
+        self.change(|state, records| state.write(FIRST, &write, records))
+    }
 }
 
 #[test]
@@ -161,18 +171,11 @@ fn the_time_to_expire_survives_a_new_coordinator_and_begins_anew_with_a_member_o
 }
 
 #[test]
-fn once_the_state_topic_exists_a_state_is_only_the_origin_of_its_generation() {
+fn a_state_is_only_the_origin_of_its_generation() {
     let mut it = Fixture::new();
     it.heartbeat("a", 0).unwrap();
-    assert_eq!(it.state(StateOp::Open(5)), ShareReply::Failed(ErrorCode::CoordinatorLoadInProgress));
-    let epoch = it.load(1);
-    it.state(write(epoch, 7, 0, &[(0, "x")]));
-    it.has_state_topic = true;
-    assert_eq!(it.state(write(epoch, 8, 0, &[])), ShareReply::Failed(ErrorCode::FencedStateEpoch));
-    assert_eq!(
-        it.state(StateOp::Load(LeaderEpoch(2))),
-        ShareReply::Failed(ErrorCode::CoordinatorLoadInProgress)
-    );
+    let epoch = it.load(1).unwrap();
+    it.write(epoch, 7, 0, &[(0, "x")]).unwrap();
     let records = it.log.len();
     assert_eq!(
         it.state(StateOp::Open(5)),
@@ -205,20 +208,17 @@ fn a_partition_that_is_added_is_read_from_its_beginning() {
 fn only_the_last_leader_that_has_loaded_a_state_may_write_it() {
     let mut it = Fixture::new();
     it.heartbeat("a", 0).unwrap();
-    let (old, new) = (it.load(1), it.load(2));
-    assert_eq!(it.state(StateOp::Load(LeaderEpoch(1))), ShareReply::Failed(ErrorCode::FencedLeaderEpoch));
-    assert_eq!(it.state(write(old, 1, 0, &[])), ShareReply::Failed(ErrorCode::FencedStateEpoch));
-    assert_eq!(
-        [2, 1].map(|version| it.state(write(new, version, 0, &[(0, "x")]))),
-        [ShareReply::Done, ShareReply::Done]
-    );
+    let (old, new) = (it.load(1).unwrap(), it.load(2).unwrap());
+    assert_eq!(it.load(1), Err(ErrorCode::FencedLeaderEpoch));
+    assert_eq!(it.write(old, 1, 0, &[]), Err(ErrorCode::FencedStateEpoch));
+    assert_eq!([2, 1].map(|version| it.write(new, version, 0, &[(0, "x")])), [Ok(()); 2]);
     assert_eq!(load(&it.group).unwrap().end, 2, "a delayed write undoes nothing");
 
     let alter = GroupAction::AlterOffsets(vec![(FIRST, 9)]);
     assert!(matches!(it.step(&alter), ShareGroupReply::Refused(ErrorCode::NonEmptyGroup, _)));
     it.heartbeat("a", -1).unwrap();
     it.step(&alter);
-    assert_eq!(it.state(write(new, 3, 0, &[])), ShareReply::Failed(ErrorCode::FencedStateEpoch));
+    assert_eq!(it.write(new, 3, 0, &[]), Err(ErrorCode::FencedStateEpoch));
     assert_eq!(load(&it.group).map(|it| (it.end, it.chunks.len())), Some((9, 0)));
     it.step(&GroupAction::DeleteOffsets(vec![TOPIC]));
     assert_eq!((it.group.bytes(), load(&it.group)), (0, None));
@@ -228,12 +228,12 @@ fn only_the_last_leader_that_has_loaded_a_state_may_write_it() {
 fn a_moving_window_uses_the_same_keys_again_and_a_torn_write_keeps_the_old_end() {
     let mut it = Fixture::new();
     it.heartbeat("a", 0).unwrap();
-    let epoch = it.load(0);
-    it.state(write(epoch, 1, 0, &[(0, "held"), (1, "a"), (2, "b")]));
+    let epoch = it.load(0).unwrap();
+    it.write(epoch, 1, 0, &[(0, "held"), (1, "a"), (2, "b")]).unwrap();
     let keys = |it: &Fixture| it.log.iter().map(|(key, _)| key).collect::<ringlog_base::SortedSet<_>>().len();
     let before = keys(&it);
     for first in 2..9 {
-        it.state(write(epoch, first, first, &[(first - 1, ""), (first, "a"), (first + 1, "b")]));
+        it.write(epoch, first, first, &[(first - 1, ""), (first, "a"), (first + 1, "b")]).unwrap();
     }
     assert_eq!(keys(&it), before);
     assert!(load(&it.group).unwrap().chunks.iter().map(|(number, _)| *number).eq([0, 8, 9]));

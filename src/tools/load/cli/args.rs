@@ -195,7 +195,6 @@ fn flag(key: &'static JobKey, preset: &JobSettings) -> Arg {
     let arg = Arg::new(key.name)
         // The commands of `ringlog` call the replication factor `--replicas`.
         .long(if key.name == "replication" { "replicas" } else { key.name })
-        .aliases((key.name == "replication").then_some(key.name))
         .help(help)
         .value_name(key.kind.placeholder())
         .help_heading(key.section.heading())
@@ -258,7 +257,7 @@ mod tests {
     #[test]
     fn flags_become_settings() {
         let line =
-            "ringlog-load|produce|--rate|poisson 10k|--gate|p99<5ms|--gate|loss=0|--verify|--replication|-1";
+            "ringlog-load|produce|--rate|poisson 10k|--gate|p99<5ms|--gate|loss=0|--verify|--replicas|-1";
         let found = parsed(line);
         assert_eq!(found.settings.value("rate"), "poisson 10k");
         assert_eq!(found.settings.value("gate"), "p99<5ms,loss=0");

@@ -220,14 +220,12 @@ pub enum PeerLane {
     CatchUp,
     /// Records for the repair of a damaged log.
     Repair,
-    /// Queries of operators.
+    /// Queries of operators, and of brokers about their work with the object store.
     Operators,
     /// States and dead letters of share groups.
     Shares,
     /// Reports and offsets of mirrors.
     Mirrors,
-    /// `PeerRequest::Backup` alone, because 0.3.0 closes the connection when it gets the request.
-    Backup,
 }
 
 /// Why a call to another node has no reply. The node may still have processed the request.

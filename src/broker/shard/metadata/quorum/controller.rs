@@ -109,7 +109,10 @@ impl Controller {
     }
 
     pub(super) fn is_founding(&self) -> bool {
-        self.proposals.front().is_some_and(|it| matches!(it.commands[..], [Command::FoundCluster { .. }]))
+        self.proposals.front().is_some_and(|it| {
+            matches!(it.commands[..], [Command::FoundCluster { .. }])
+                || it.commands == [super::versions::MIGRATION]
+        })
     }
 
     /// Removes the first voter change from the queued commands.

@@ -213,10 +213,6 @@ impl MetadataQuorum {
         self.state.borrow().index
     }
 
-    pub(super) fn metadata_version(&self) -> MetadataVersion {
-        self.state.borrow().cluster.metadata_version()
-    }
-
     /// Returns a cluster-wide broker setting from the quorum's metadata, which may be newer than the shards' copies.
     pub(super) fn shared_broker_config(&self, key: &str) -> Option<String> {
         self.state.borrow().cluster.broker_configs().get(key).cloned()

@@ -11,6 +11,10 @@ use ringlog_quorum::LogContent;
 /// Maximum number of nodes whose handshake profile is kept. This is far more than a cluster has.
 const PROFILES_MAX: usize = 4096;
 
+/// No node of this build can serve before this command, so it doesn't wait until all nodes have named their versions.
+pub(super) const MIGRATION: Command =
+    Command::RaiseVersion { version: MetadataVersion::OLDEST, validate_only: false };
+
 /// The profile (supported versions and history ID) that each node sent in its last handshake with this node. Includes
 /// this node's own profile.
 #[derive(Default)]
@@ -56,13 +60,17 @@ impl MetadataQuorum {
         self.stop_if_outnumbered();
     }
 
-    /// Initializes the metadata of a new cluster, before any other command is executed.
+    /// Initializes the metadata of a new cluster, or brings that of 0.3.0 to the oldest version of this build, before any
+    /// other command is executed.
     pub(super) fn found_cluster(&self) {
         let mut state = self.state.borrow_mut();
-        if state.cluster.history().is_none() && !state.controller.is_founding() {
-            let commands = vec![Command::FoundCluster { history: HistoryId(random_id(&self.node)) }];
-            state.controller.propose_first(commands);
-        }
+        let command = match state.cluster.history() {
+            _ if state.controller.is_founding() => return,
+            None => Command::FoundCluster { history: HistoryId(random_id(&self.node)) },
+            Some(_) if state.cluster.metadata_version() == MetadataVersion::V0_3 => MIGRATION,
+            Some(_) => return,
+        };
+        state.controller.propose_first(vec![command]);
     }
 }
 
@@ -80,7 +88,7 @@ impl State {
         match command {
             Command::RegisterBroker(registration) => joins(registration.id),
             Command::AddVoter { id, .. } => joins(*id),
-            Command::RaiseVersion { version, .. } if *version > current => {
+            Command::RaiseVersion { version, .. } if *version > current.max(MetadataVersion::OLDEST) => {
                 let obstacle = |id: NodeId| match self.profiles.versions(id) {
                     Some(versions) => lacks_version(id, versions, *version),
                     None => Some(format!(
@@ -103,9 +111,9 @@ impl State {
     }
 }
 
-/// Returns the operator's error message if the cluster's version is lower than this build supports.
+/// Returns the operator's error message if the cluster's version is lower than this build can open.
 pub(super) fn too_old(cluster: &ClusterState) -> Option<String> {
-    let (version, oldest) = (cluster.metadata_version(), MetadataVersion::OLDEST);
+    let (version, oldest) = (cluster.metadata_version(), MetadataVersion::V0_3);
     (cluster.history().is_some() && version < oldest).then(|| {
         format!(
             "the cluster has metadata.version {version}, and this program needs {oldest}; run Ringlog 0.3.0 on all \
@@ -122,7 +130,7 @@ pub(super) fn log_too_old(log: &LogContent) -> Option<String> {
     };
     for entry in &log.entries {
         // The version never falls.
-        if cluster.metadata_version() >= MetadataVersion::OLDEST {
+        if cluster.metadata_version() >= MetadataVersion::V0_3 {
             break;
         }
         decode_records(entry).ok()?.iter().for_each(|record| cluster.apply(record));
@@ -145,8 +153,7 @@ mod tests {
 
     #[test]
     fn a_log_is_refused_if_it_has_records_and_ends_below_the_oldest_version() {
-        let [old, raised] =
-            [MetadataVersion::default(), MetadataVersion::OLDEST].map(MetadataRecord::Version);
+        let [old, raised] = [MetadataVersion::default(), MetadataVersion::V0_3].map(MetadataRecord::Version);
         let other = MetadataRecord::ProducerIds { next: 1 };
         for (records, is_refused) in [
             (vec![], false),

@@ -40,7 +40,8 @@ impl Duty {
             .filter(|(id, it)| *id != node.id() && !it.fenced)
             .map(|it| it.0)
             .collect();
-        let ask = |id: &NodeId| node.call(*id, PeerLane::Backup, PeerRequest::Backup { hands_over: false });
+        let ask =
+            |id: &NodeId| node.call(*id, PeerLane::Operators, PeerRequest::Backup { hands_over: false });
         let (mut lowest, mut yields) = (held_epoch(node).await, false);
         for (id, reply) in others.iter().zip(join_all(others.iter().map(ask)).await) {
             if let Ok(PeerReply::Backup { is_on_duty, held_epoch, .. }) = reply {
@@ -69,7 +70,7 @@ impl Duty {
                 tracing::warn!(?work, %successor, suppressed, "another broker is asked to take over the cluster's work with the object store");
             }
             // If the call fails, this broker finds the duty vacant and tries again.
-            _ = node.call(successor, PeerLane::Backup, PeerRequest::Backup { hands_over: true }).await;
+            _ = node.call(successor, PeerLane::Operators, PeerRequest::Backup { hands_over: true }).await;
         }
     }
 

@@ -76,8 +76,6 @@ fn a_copy_is_tiered_from_version_0_4_on_and_keeps_its_records_in_the_store() {
     let setting = |name: &str, value: &str| SortedMap::from([(name.to_owned(), value.to_owned())]);
     let (mut state, tiered) = (copying(), setting("remote.storage.enable", "true"));
     state.apply(&MetadataRecord::TopicConfigs { topic: ID, configs: tiered.clone() });
-    assert!(!state.is_tiered(ID));
-    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
     assert!(state.is_tiered(ID));
 
     let (mut compact, untiered) = (follow(&[7]), setting("remote.log.delete.on.disable", "true"));
@@ -101,7 +99,7 @@ fn a_copy_is_tiered_from_version_0_4_on_and_keeps_its_records_in_the_store() {
 /// A cluster that mirrors a topic with one partition, which is in leader epoch 7 at the source.
 fn copying() -> ClusterState {
     let mut state = cluster();
-    state.apply(&MetadataRecord::Version(crate::MetadataVersion::OLDEST));
+    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_3));
     assert_eq!([create(), follow(&[7])].map(|command| mirror(&mut state, command)), [ErrorCode::None; 2]);
     state
 }
@@ -159,8 +157,6 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
         mirror(state, MirrorCommand::Reverse { mirror: new, topics, now_ms: 2 })
     };
     let reverse = |state: &mut ClusterState, freezes: i32| cut_at(state, freezes, 0);
-    assert_eq!(freeze(&mut state), ErrorCode::UnsupportedVersion);
-    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
     freeze(&mut state);
     mirror(&mut state, MirrorCommand::Thaw { due_ms: 5 });
     assert_eq!(reverse(&mut state, 1), ErrorCode::FencedLeaderEpoch, "producers may write again");
@@ -181,7 +177,6 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
 #[test]
 fn a_mirror_that_loses_its_topics_to_a_reversal_stays_ended_until_it_is_reversed() {
     let mut state = copying();
-    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
     let (closing, promoted) = (Phase::Closing { is_failover: true }, Phase::Promoted { is_failover: true });
     for (now_ms, former, name) in [(1, "m", "back"), (2, "back", "m"), (3, "m", "back")] {
         for (from, phase) in [(Phase::Copying, closing), (closing, promoted)] {
@@ -306,7 +301,7 @@ fn an_id_is_used_again_only_when_all_brokers_have_applied_its_deletion() {
 
 #[test]
 fn after_an_upgrade_the_positions_count_as_not_copied() {
-    let (mut state, version) = (copying(), crate::MetadataVersion::V0_4);
+    let (mut state, version) = (copying(), crate::MetadataVersion::OLDEST);
     for record in decide(&state, Command::RaiseVersion { version, validate_only: false }).0 {
         state.apply(&record);
     }

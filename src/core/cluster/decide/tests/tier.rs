@@ -60,7 +60,6 @@ fn an_upload_counts_only_from_the_leader_on_the_current_manifest_and_in_time() {
 #[test]
 fn no_upload_counts_while_its_topic_is_frozen() {
     let state = &mut tiered();
-    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
     tier(state, upload(0, 0, 10));
     state.apply(&MetadataRecord::Frozen { topic: KEY.topic, until_ms: Some(5) });
     assert_eq!(tier(state, upload(0, 10, 20)), Some(0..10));
@@ -91,10 +90,6 @@ fn only_an_empty_cluster_is_restored_and_it_takes_no_other_topic_meanwhile() {
         topic: old.topic("t").unwrap().clone(),
         heads: vec![old.tier().head(KEY)],
     };
-    let raised = &mut new.clone();
-    raised.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
-    tier(raised, restore.clone());
-    assert_eq!(raised.partition(KEY).unwrap().leader_epoch.0, 5000);
     assert_eq!([tier(new, restore.clone()), tier(new, restore)], [Some(0..10), Some(0..10)]);
-    assert_eq!(new.partition(KEY).unwrap().leader_epoch.0, crate::EPOCH_LEAD);
+    assert_eq!(new.partition(KEY).unwrap().leader_epoch.0, 5000);
 }

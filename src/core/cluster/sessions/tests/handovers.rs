@@ -1,16 +1,10 @@
 //! Tests of commands that wait for a handover.
 
 use super::*;
-use crate::{Handover, HandoverStep, IsrChange, MetadataRecord, MetadataVersion, overtakes};
+use crate::{Handover, HandoverStep, IsrChange, overtakes};
 use ringlog_base::TopicPartition;
 
 const EXECUTE: HandoverStep = HandoverStep::Execute { late: Vec::new() };
-
-fn cluster(version: MetadataVersion) -> Fixture {
-    let mut it = demotions::cluster("2");
-    it.state.apply(&MetadataRecord::Version(version));
-    it
-}
 
 /// Fences a broker, or else begins its shutdown.
 fn retire(it: &Fixture, id: i32, fenced: bool) -> Command {
@@ -18,16 +12,14 @@ fn retire(it: &Fixture, id: i32, fenced: bool) -> Command {
 }
 
 #[test]
-fn a_fencing_and_a_cluster_with_old_nodes_wait_for_nothing() {
-    for (version, fenced) in [(MetadataVersion::V0_4, true), (MetadataVersion::OLDEST, false)] {
-        let it = cluster(version);
-        assert_eq!(Handover::default().step(it.now, &it.state, &[retire(&it, 1, fenced)]), EXECUTE);
-    }
+fn a_fencing_waits_for_nothing() {
+    let it = demotions::cluster("2");
+    assert_eq!(Handover::default().step(it.now, &it.state, &[retire(&it, 1, true)]), EXECUTE);
 }
 
 #[test]
 fn a_confirmation_holds_for_one_successor_and_the_time_limit_for_all() {
-    let (mut it, mut handover) = (cluster(MetadataVersion::V0_4), Handover::default());
+    let (mut it, mut handover) = (demotions::cluster("2"), Handover::default());
     let stop = [retire(&it, 1, false)];
     let HandoverStep::Ask { moves, until } = handover.step(it.now, &it.state, &stop) else {
         panic!("it waits")
@@ -41,7 +33,7 @@ fn a_confirmation_holds_for_one_successor_and_the_time_limit_for_all() {
 
 #[test]
 fn a_confirmation_expires_before_the_leader_forgets_the_announcement() {
-    let (it, mut handover) = (cluster(MetadataVersion::V0_4), Handover::default());
+    let (it, mut handover) = (demotions::cluster("2"), Handover::default());
     let stop = [retire(&it, 1, false)];
     let HandoverStep::Ask { moves, .. } = handover.step(it.now, &it.state, &stop) else { panic!("it waits") };
     moves.into_iter().for_each(|(_, moves)| handover.confirm(moves));
@@ -51,7 +43,7 @@ fn a_confirmation_expires_before_the_leader_forgets_the_announcement() {
 
 #[test]
 fn a_waiting_shutdown_does_not_unfence_a_broker_that_has_crashed() {
-    let (mut it, mut handover) = (cluster(MetadataVersion::V0_4), Handover::default());
+    let (mut it, mut handover) = (demotions::cluster("2"), Handover::default());
     let stop = [retire(&it, 1, false)];
     handover.step(it.now, &it.state, &stop);
     it.run(retire(&it, 1, true));
@@ -60,7 +52,7 @@ fn a_waiting_shutdown_does_not_unfence_a_broker_that_has_crashed() {
 
 #[test]
 fn commands_without_a_handover_leave_a_leader_in_maintenance_alone() {
-    let mut it = cluster(MetadataVersion::V0_4);
+    let mut it = demotions::cluster("2");
     it.set_maintenance(1, ConfigEdit::Set("true".to_owned()));
     let edits = vec![("min.insync.replicas".to_owned(), ConfigEdit::Set("1".to_owned()))];
     it.run(Command::EditConfigs { target: ConfigTarget::Brokers, edits });
@@ -73,7 +65,7 @@ fn commands_without_a_handover_leave_a_leader_in_maintenance_alone() {
 
 #[test]
 fn only_an_isr_change_of_the_same_partition_overtakes_a_waiting_one() {
-    let it = cluster(MetadataVersion::V0_4);
+    let it = demotions::cluster("2");
     let alter = |places: std::ops::Range<usize>| {
         let some = it.state.partitions().take(places.end).skip(places.start);
         let changes = some.map(|(topic, partition, entry)| IsrChange {

@@ -50,7 +50,7 @@ fn idle_groups_are_packed_to_make_room_and_groups_with_members_are_not() {
     let mut listed = Vec::new();
     for activity in Activity::ALL {
         bench.coordinator.list_committed_offsets(
-            crate::Listing { activity, group: None, with_uncommitted: false },
+            crate::Listing { activity, group: None },
             0,
             &mut 0,
             usize::MAX,

@@ -4,11 +4,10 @@ use super::consumer::{first, id, next, topics};
 use super::transactional::in_transaction;
 use super::*;
 use crate::CopyStage;
-use ringlog_base::{LeaderEpoch, PartitionIndex, SortedSet, TopicPartition};
+use ringlog_base::{PartitionIndex, SortedSet, TopicPartition};
 use ringlog_share::ShareSettings;
 use ringlog_share::call::{
-    FOLLOWS_SOURCE, GroupAction, Heartbeat, MirroredStart, ShareGroupOp, ShareGroupReply, ShareReply,
-    StateOp, StateWrite,
+    FOLLOWS_SOURCE, GroupAction, Heartbeat, MirroredStart, ShareGroupOp, ShareGroupReply, ShareReply, StateOp,
 };
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
 
@@ -42,16 +41,11 @@ impl Bench {
         }
     }
 
-    /// Creates a share group without members, whose first partition of `t` has unfinished records.
+    /// Creates a share group without members, whose first partition of `t` begins at offset 3.
     fn used_share_group(&mut self) {
         self.share_heartbeat("a", 0).expect("the name is free");
-        let ShareReply::Loaded(state) = self.first_state(StateOp::Load(LeaderEpoch(0))) else {
-            panic!("no state")
-        };
-        assert_eq!((state.end, state.chunks.len()), (-1, 0), "nothing is left of an earlier group");
-        let chunks = vec![(0, Bytes::from_static(b"runs"))];
-        let write = StateWrite { epoch: state.epoch, version: 1, start: 3, end: 9, replaces_from: 0, chunks };
-        assert_eq!(self.first_state(StateOp::Write(write)), ShareReply::Done);
+        let ShareReply::Loaded(state) = self.first_state(StateOp::Open(3)) else { panic!("no state") };
+        assert_eq!((state.end, state.chunks.len()), (3, 0), "nothing is left of an earlier group");
         assert_eq!(self.share_heartbeat("a", -1), Ok(-1));
     }
 

@@ -393,10 +393,10 @@ fn only_a_member_without_tasks_is_told_that_the_assignment_is_delayed() {
 #[test]
 fn operators_see_assigned_partitions_without_a_commit() {
     let (mut bench, mut thread) = (with_tasks(4, Pool::unlimited()), Thread::new("a"));
-    let listed = |bench: &Bench, with_uncommitted, mut skip| {
+    let listed = |bench: &Bench, mut skip| {
         let mut list = Vec::new();
         bench.coordinator.list_committed_offsets(
-            crate::Listing { activity: crate::Activity::HasMembers, group: None, with_uncommitted },
+            crate::Listing { activity: crate::Activity::HasMembers, group: None },
             0,
             &mut skip,
             2,
@@ -405,11 +405,7 @@ fn operators_see_assigned_partitions_without_a_commit() {
         Vec::from_iter(list.iter().map(|it| (it.partition, it.offset)))
     };
     thread.beat(&mut bench);
-    assert_eq!(listed(&bench, true, 3), [(3, -1)]);
+    assert_eq!(listed(&bench, 3), [(3, -1)]);
     bench.commit_task(("a", thread.request.member_epoch), 1, 7);
-    assert_eq!(
-        [0, 2, 4].map(|skip| listed(&bench, true, skip)).concat(),
-        [(0, -1), (2, -1), (3, -1), (1, 7)]
-    );
-    assert_eq!(listed(&bench, false, 0), [(1, 7)]);
+    assert_eq!([0, 2, 4].map(|skip| listed(&bench, skip)).concat(), [(0, -1), (2, -1), (3, -1), (1, 7)]);
 }

@@ -7,9 +7,7 @@ use ringlog_base::LeaderEpoch;
 use ringlog_base::shared_names::CORDON_KEY;
 
 fn cluster(replicas: &[i32], min_isr: usize) -> Cluster {
-    let mut it = Cluster::new(3, replicas, min_isr);
-    it.0.apply(&MetadataRecord::Version(MetadataVersion::V0_4));
-    it
+    Cluster::new(3, replicas, min_isr)
 }
 
 fn report(it: &mut Cluster, id: i32, health: ReplicaHealth) {
