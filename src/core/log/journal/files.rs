@@ -75,8 +75,7 @@ pub struct ChainHead {
 }
 
 impl ChainHead {
-    /// These bits of `reported` say that files of the chain were missing. A start of 0.3.0 takes the value for another
-    /// fingerprint, and so reports the loss in its own way.
+    /// These bits of `reported` say that files of the chain were missing.
     pub const LACKS_FILES: u32 = 0xffff_0000;
 
     /// This value of `reported` says that the head and all files of the chain's shard were missing, so that not even the
