@@ -84,7 +84,6 @@ impl BrokerLifecycle {
         let has_crashed =
             matches!(broker_epoch::last(&self.node, &self.dirs).await, Some(LastRun::Crashed(_)));
         let mut epoch = self.register(incarnation, None).await;
-        let dirs = &self.node.info().log_dirs;
         if self.quorum.has_given_up() {
             return;
         }

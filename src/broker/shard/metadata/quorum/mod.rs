@@ -49,7 +49,7 @@ use locator::ControllerLocator;
 use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Semaphore};
-use ringlog_cluster::{ClusterState, Command, Handover, MetadataRecord, MetadataVersion};
+use ringlog_cluster::{ClusterState, Command, Handover, MetadataRecord};
 use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
