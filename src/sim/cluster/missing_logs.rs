@@ -67,7 +67,7 @@ fn a_log_that_was_removed_is_reported() {
                 });
                 let case = format!("seed {seed}, {how:?}, {factor} replicas: {}", lines.join("\n"));
                 let told = match factor {
-                    1 => count(&lines, "ERROR", "the log of the only replica is missing"),
+                    1 => count(&lines, "ERROR", "is gone: each waits until it returns"),
                     _ => count(&lines, "", "the log is missing"),
                 };
                 assert!(told > 0 && count(&lines, "", NEVER_CREATED) == 0, "{case}");

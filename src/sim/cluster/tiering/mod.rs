@@ -227,6 +227,17 @@ impl Site {
         node.end_now(ProcessEnd::Kill);
         node.restore_logs(&Disk::new(self.exec.clone(), FlushScope::File).snapshot());
         node.launch();
+        // An only replica waits for its disk until the operator gives it up.
+        let (exec, node) = (self.exec.clone(), node.clone());
+        if self.cluster.layout.factor == 1 {
+            self.exec.spawn(self.tasks, async move {
+                while node.first_shard().is_none() {
+                    exec.sleep(Duration::from_millis(10)).await;
+                }
+                let elect = ringlog_cluster::Command::ElectLeaders { partitions: None, unclean: true };
+                node.first_shard().expect("it serves").command(elect).await;
+            });
+        }
     }
 
     pub(super) fn caller(&self) -> Caller {
