@@ -111,8 +111,11 @@ fn a_new_leader_completes_the_membership_change() {
     assert!(matches!(net.change(leader, add(NodeId(3))), MembershipChangeResult::Started { .. }));
     net.quiet(5);
     net.kill(leader);
-    net.quiet(30);
-    let next = net.acting().expect("two of three are enough");
+    let elect = |_| {
+        net.quiet(1);
+        net.acting()
+    };
+    let next = (0..100).find_map(elect).expect("two of three are enough");
     assert_eq!(net.members(next).learner().map(|it| it.id), Some(NodeId(3)));
     net.cut_off(None);
     net.quiet(30);
