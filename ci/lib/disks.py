@@ -36,8 +36,8 @@ class Disks:
 
     def unmount(self, number):
         """Takes out the disk of a node that has ended. A disk that has failed works when it is mounted again."""
-        if os.path.ismount(self.folders[number]):
-            self.vanish(number)
+        # It may have vanished already. `ismount` can't tell, because XFS answers nothing after a failure.
+        subprocess.run(["umount", "--lazy", "--quiet", str(self.folders[number])], check=False)
         wait_for(f"nothing uses disk {number}", lambda: not self._device(number))
         self.devices.pop(number).close()
 
