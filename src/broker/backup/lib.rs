@@ -27,7 +27,7 @@ pub use blobs::{Blocks, check_blob, read_blob, read_prior_state, read_sound, rea
 pub use erase::Erasure;
 pub use patient::{PATIENCE, Patient};
 pub use place::{Place, Saved, read_snapshot};
-pub use probe::{Depth, probe};
+pub use probe::{Depth, TINY_BYTES, probe};
 pub use scan::{Labels, scan};
 pub use sweep::{Effort, Sweep};
 pub use verify::{Verified, verify};

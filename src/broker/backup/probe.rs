@@ -8,7 +8,10 @@ use ringlog_tier::link::SMALL_BYTES;
 use ringlog_tier::{Entry, Manifest, checksum_after, names};
 use std::ops::Range;
 
-/// What a probe reads of a large block. It always reads all of a small one.
+/// A probe reads all of a block up to this size, which costs little more than the request does.
+pub const TINY_BYTES: u32 = 4096;
+
+/// What a probe reads of a larger block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Finds missing and shortened objects, which is enough for a store that keeps checksums of its own.
@@ -29,7 +32,7 @@ pub(crate) async fn probe_block(
         return Err(ObjectErrorKind::NotFound.because(offsets));
     }
     let (is_whole, end) =
-        (depth == Depth::AllBytes || len as usize <= SMALL_BYTES, u64::from(position) + u64::from(len));
+        (depth == Depth::AllBytes || len <= TINY_BYTES, u64::from(position) + u64::from(len));
     retrying(async || {
         let mut crc = 0;
         // No pool counts the memory of a probe.

@@ -5,6 +5,7 @@ use super::scenarios::{PAIR, PLACE, SINGLE, run};
 use super::{COLD, Site, restore};
 use crate::workload::topic_name;
 use ringlog_admin::settings::Resource;
+use ringlog_backup::TINY_BYTES;
 use ringlog_backup::rebuild::Remains;
 use ringlog_seeds::Seeds;
 use ringlog_tier::names;
@@ -31,13 +32,13 @@ fn replicas_keep_the_records_that_the_store_has_lost_and_upload_them_again() {
             let at = blocks[site.exec.below(blocks.len() as u64) as usize].location;
             let name = names::object(at.object);
             match seed % 4 {
-                0 | 1 => drop(site.bucket.objects().remove(&name)),
                 2 => site.bucket.objects().retain(|name, _| !name.starts_with(names::DATA)),
-                _ => drop(site.bucket.objects().entry(name).and_modify(|bytes| {
+                3 if at.len <= TINY_BYTES => drop(site.bucket.objects().entry(name).and_modify(|bytes| {
                     let mut changed = bytes.to_vec();
                     changed[(at.position + at.len / 2) as usize] ^= 1;
                     *bytes = changed.into();
                 })),
+                _ => drop(site.bucket.objects().remove(&name)),
             }
             site.bucket.set_fault_percent(site.exec.below(4));
             // The backup must be repaired even if no segment is due.
