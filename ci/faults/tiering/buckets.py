@@ -6,11 +6,13 @@ import os
 import shutil
 import threading
 import time
+from typing import Any
 
 from cluster import Broker, wait_for
-from common import arguments, flags, quick, ringlog, store_command
 from stores import STORES, Server
 from topics import Topic
+
+from common import arguments, flags, quick, ringlog, store_command
 
 NO_CHECKSUM = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
 
@@ -60,7 +62,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 def main() -> None:
     args = arguments(__doc__, throttled_seconds=120)
-    with STORES[args.store]() as store, Proxy(store) as proxy:
+    new_store: Any = STORES[args.store]
+    with new_store() as store, Proxy(store) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         os.environ["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{proxy.server_port}"
         with Broker(quick(store)) as broker:

@@ -3,18 +3,21 @@ After each restore, every input before the group's position must have its result
 transaction open in the output, which holds up its uploads."""
 
 import contextlib
+import itertools
 import multiprocessing
 import random
 import shutil
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from cluster import Cluster, wait_for
-from common import TIERED, arguments, flags, quick, ringlog
 from confluent_kafka import TopicPartition
 from stores import STORES
 from topics import Topic, consumer, producer
+
+from common import TIERED, arguments, flags, quick, ringlog
 
 GROUP = {"group.id": "copier", "auto.offset.reset": "earliest", "enable.partition.eof": False}
 PARTITIONS = range(3)
@@ -99,7 +102,8 @@ def check(cluster: Cluster, topics: list[Topic]) -> int:
 
 def main() -> None:
     args = arguments(__doc__, restores=50)
-    with STORES[args.store]() as store, Cluster(3, settings={**quick(store), "shards": 1}) as cluster:
+    new_store: Any = STORES[args.store]
+    with new_store() as store, Cluster(3, settings={**quick(store), "shards": 1}) as cluster:
         cluster.start()
         topics, passed = [Topic(cluster.bootstrap, name, TIERED, 3) for name in ("in", "out")], [0]
         for life in range(args.restores):
@@ -111,7 +115,7 @@ def main() -> None:
                      lambda: sum(it.log.read_text().count("the cluster is restored") for it in cluster.nodes) >= len(passed), 120)
             passed.append(check(cluster, topics))
         # A restore that always went back to the start would skip nothing either.
-        advances = sum(now > was for was, now in zip(passed, passed[1:], strict=False))
+        advances = sum(now > was for was, now in itertools.pairwise(passed))
         assert advances > args.restores // 2, f"the restored group has hardly advanced: {passed}"
 
 
