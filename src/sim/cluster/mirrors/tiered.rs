@@ -152,6 +152,10 @@ fn a_backlog_waits_for_its_uploads() {
             let mut producer = Producer::start(&mut there, None).await;
             producer.padding = 200_000;
             while producer.write(&mut there, &place()).await < 170 {}
+            // Without a limit, the whole backlog may be copied between two surveys of the uploads.
+            for node in &pair.copy.nodes {
+                pair.copy.network.limit(node.host(), 20_000_000, Duration::from_millis(1));
+            }
             bucket(pair).go_away(Duration::from_secs(60));
             pair.create_mirror().await;
             pair.until("the copy waits", |it| it.findings.iter().any(|it| it.text.contains("its uploads")))
