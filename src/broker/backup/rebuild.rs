@@ -78,12 +78,12 @@ impl Remains {
     ///
     /// # Errors
     /// The store fails.
-    pub async fn drop_lost(
-        &mut self,
+    pub async fn without_lost(
+        mut self,
         store: &dyn ObjectStore,
         offsets: Range<Offset>,
         depth: Depth,
-    ) -> Result<(), ObjectError> {
+    ) -> Result<Self, ObjectError> {
         for some in std::mem::take(&mut self.blocks).chunks(REQUESTS_AT_ONCE) {
             let probes = some.iter().map(async |it| {
                 let is_concerned = it.start < offsets.end && offsets.start < it.summary.end;
@@ -93,7 +93,7 @@ impl Remains {
                 self.blocks.extend(note_loss(&mut self.loss, outcome)?.map(|()| entry));
             }
         }
-        Ok(())
+        Ok(self)
     }
 
     /// Whether the readable entries leave some of the head's offsets without a block.

@@ -27,7 +27,7 @@ pub struct TierState {
     pub conf: Option<TierConf>,
     head: Option<Box<TierHead>>,
     /// The replica has found its records below this offset in the store, when they were due for deletion.
-    found_end: Offset,
+    pub found_end: Offset,
     /// A restore may need the replaced values from this offset on, because they are groups' positions.
     pub history_start: Offset,
     /// The leader uploads its compacted log anew.
@@ -52,10 +52,6 @@ pub struct TierState {
 impl TierState {
     pub fn head(&self) -> Option<&TierHead> {
         self.head.as_deref()
-    }
-
-    pub fn note_found(&mut self, end: Offset) {
-        self.found_end = self.head().map_or(0, |head| end.min(head.end()));
     }
 
     /// Retention deletes only records below this offset: those that a restore would find, and those that were deleted.
@@ -83,8 +79,8 @@ pub fn follow_head(replicas: &Replicas, partition: &mut Partition, pending: &mut
         return;
     }
     let before = std::mem::replace(&mut partition.tier_mut().head, head.map(Box::new));
-    let found_end = partition.tier().found_end;
-    partition.tier_mut().note_found(found_end);
+    let found_end = partition.tier().found_end.min(head.map_or(0, |it| it.end()));
+    partition.tier_mut().found_end = found_end;
     let offsets = head.map(|it| it.start..it.end());
     // A step makes the replica active, and the head of a quiet partition gets a new time in each interval.
     if offsets != before.map(|it| it.start..it.end()) {

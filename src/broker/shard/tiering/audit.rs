@@ -166,7 +166,7 @@ impl Audit<'_> {
         let has_gap = remains.has_gap(head);
         // A compacted log with a gap is being uploaded again.
         if probes && !local.is_empty() && !(has_gap && self.can_upload_again(key, head)) {
-            remains.drop_lost(store, local, self.node.leaders_depth()).await?;
+            remains = remains.without_lost(store, local, self.node.leaders_depth()).await?;
         }
         Ok((remains, has_gap))
     }

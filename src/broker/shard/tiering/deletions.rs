@@ -105,7 +105,8 @@ impl Deletions {
             let depth = replicas.leads(key).map_or(Depth::LastByte, |_| node.leaders_depth());
             let (end, _) = probe(node.objects(), &head, offsets, BLOCKS_PER_CHECK, depth).await?;
             let Some(mut partition) = replicas.get_mut(key) else { break };
-            partition.tier_mut().note_found(end);
+            let found_end = end.min(partition.tier().head().map_or(0, |it| it.end()));
+            partition.tier_mut().found_end = found_end;
             replicas.storage().of(key).request_retention();
         }
         Ok(())
