@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// The directory belongs on a disk that `/etc/fstab` names, and that isn't mounted.
+#[expect(clippy::disallowed_methods, reason = "runs once at the start, before the shards")]
 pub(crate) fn require_disk(dir: &Path) -> Result<(), String> {
     let read = |path| std::fs::read_to_string(path).ok();
     let Some((wanted, mounted)) = read("/etc/fstab").zip(read("/proc/self/mounts")) else { return Ok(()) };

@@ -181,6 +181,7 @@ struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
+    #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
     fn new(cluster: &'a Cluster<'a>, pool: &'a Arc<Pool>) -> Self {
         Client { cluster, pool, memory: None, lock: None, began: Instant::now() }
     }

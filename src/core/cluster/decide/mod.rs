@@ -104,11 +104,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
             let checked = state.topic(&name).map_or(Ok(()), check);
             checked.and_then(|()| topics::add_partitions(state, &name, count, assignment, validate_only))
         }
-        Command::SetConfigs { target, configs } => configure(state, target, |now| {
-            let kept = crate::INTERNAL_KEYS.map(|key| now.remove_entry(key));
-            *now = configs;
-            now.extend(kept.into_iter().flatten());
-        }),
+        Command::SetConfigs { target, configs } => {
+            configure(state, target, |now| replace_settings(now, configs))
+        }
         Command::EditConfigs { target, edits } => configure(state, target, |now| {
             edits.iter().for_each(|(name, change)| apply_edit(now, name, change));
         }),
@@ -128,6 +126,13 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::DescribeQuorum => refuse(ErrorCode::UnknownServerError, "the metadata has no quorum state"),
     };
     decided.unwrap_or_else(|refusal| (Vec::new(), CommandOutcome::Refused(refusal)))
+}
+
+/// Replaces all settings, except those that brokers keep for themselves.
+fn replace_settings(now: &mut SortedMap<String, String>, configs: SortedMap<String, String>) {
+    let kept = crate::INTERNAL_KEYS.map(|key| now.remove_entry(key));
+    *now = configs;
+    now.extend(kept.into_iter().flatten());
 }
 
 fn allocate_producer_ids(state: &ClusterState, count: i64) -> (Vec<MetadataRecord>, CommandOutcome) {
