@@ -74,10 +74,10 @@ impl ClockJudge {
     fn add_jump(&mut self, ms: i64, at_ms: i64) {
         let jumps = &mut self.verdict.jumps;
         jumps.push(ClockJump { ms, at_ms });
-        // Of the two closest jumps, the earlier one waits for the later one. Always taking the latest two would let a
-        // node that restarts often keep their sum for ever.
+        // The jump with the closest neighbours waits for the later one. The oldest jump never does, or a node that restarts
+        // at regular times would keep the sum for ever.
         let closest =
-            (1..jumps.len()).min_by_key(|nth| jumps[*nth].at_ms.saturating_sub(jumps[nth - 1].at_ms));
+            (2..jumps.len()).min_by_key(|nth| jumps[*nth].at_ms.saturating_sub(jumps[nth - 2].at_ms));
         if let Some(nth) = closest.filter(|_| jumps.len() > JUMPS_MAX) {
             jumps[nth].ms = jumps[nth].ms.saturating_add(jumps[nth - 1].ms);
             jumps.remove(nth - 1);
