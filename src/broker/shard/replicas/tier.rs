@@ -88,7 +88,11 @@ pub fn follow_head(replicas: &Replicas, partition: &mut Partition, pending: &mut
     }
     let Some(head) = head.filter(|_| !replicas.reader(key).is_truncating()) else { return };
     move_log_start(replicas, partition, head.start.min(partition.high_watermark()), pending);
-    if replicas.reader(key).has_deletable(replicas.node().world().wall_ms(), partition.deletable_end()) {
+    let (node, local) = (replicas.node(), replicas.reader(key));
+    let is_due = local
+        .has_deletable(local.retention_time_ms(node.clock(), node.agreed_now()), partition.deletable_end());
+    drop(local);
+    if is_due {
         replicas.storage().of(partition.key()).request_retention();
     }
 }

@@ -38,7 +38,7 @@ impl Deletions {
 
     pub(super) fn end_interval(&self) {
         let node = self.downloads.node();
-        let (now_ms, interval) = (node.world().wall_ms(), node.conf().remote.upload_interval);
+        let (now_ms, interval) = (node.agreed_now().wall_ms, node.conf().remote.upload_interval);
         self.history.update(|it| it.observed(&node.view().read(), now_ms, interval));
         self.failed.take();
     }
@@ -67,7 +67,8 @@ impl Deletions {
     /// The offsets that the local retention would delete now, if the store is still to be asked for them.
     fn due_offsets(&self, partition: &Partition) -> Option<Range<Offset>> {
         let (local, log) = (self.downloads.replicas().reader(partition.key()), partition.replica().log());
-        let (head, now_ms) = (partition.tier().head()?, self.downloads.node().world().wall_ms());
+        let (head, node) = (partition.tier().head()?, self.downloads.node());
+        let now_ms = local.retention_time_ms(node.clock(), node.agreed_now());
         let high_watermark = head.restorable_end.min(log.high_watermark());
         let from = partition.tier().deletable_end().max(log.log_start());
         if from >= high_watermark || !local.has_deletable(now_ms, high_watermark) {

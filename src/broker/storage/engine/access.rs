@@ -4,8 +4,9 @@
 use super::LogStorage;
 use crate::journal::Unwritten;
 use crate::log::{LogConf, PartitionLog, ReadPlan, TimestampPlan};
+use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::notify::Notify;
-use ringlog_base::{Offset, TopicId, TopicPartition};
+use ringlog_base::{Now, Offset, TopicId, TopicPartition};
 use ringlog_log::retention::RetentionCandidate;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::BatchMeta;
@@ -86,6 +87,12 @@ impl LogReader<'_> {
     /// The segments that end after an offset, each with its base offset.
     pub fn segments_after(&self, offset: Offset) -> impl Iterator<Item = (Offset, RetentionCandidate)> {
         self.0.segments_after(offset)
+    }
+
+    /// The time by which retention counts the ages of this log's segments.
+    #[must_use]
+    pub fn retention_time_ms(&self, clock: &ExpiryClock, now: Now) -> i64 {
+        self.0.retention_time_ms(clock, now)
     }
 
     /// Whether a segment below offset `end` is due for deletion by retention.
