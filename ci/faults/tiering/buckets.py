@@ -9,10 +9,9 @@ import time
 from typing import Any
 
 from cluster import Broker, wait_for
+from common import arguments, flags, quick, ringlog, store_command
 from stores import STORES, Server
 from topics import Topic
-
-from common import arguments, flags, quick, ringlog, store_command
 
 NO_CHECKSUM = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
 

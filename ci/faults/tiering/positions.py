@@ -13,11 +13,10 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from cluster import Cluster, wait_for
+from common import TIERED, arguments, flags, quick, ringlog
 from confluent_kafka import TopicPartition
 from stores import STORES
 from topics import Topic, consumer, producer
-
-from common import TIERED, arguments, flags, quick, ringlog
 
 GROUP = {"group.id": "copier", "auto.offset.reset": "earliest", "enable.partition.eof": False}
 PARTITIONS = range(3)
@@ -96,7 +95,7 @@ def check(cluster: Cluster, topics: list[Topic]) -> int:
     skipped = sorted(place for place, value in passed.items() if value not in results)
     assert not skipped, f"the group is at {found}, and has skipped {len(skipped)} inputs: {skipped[:5]}"
     assert len(passed) == sum(found), f"the group is at {found}, beyond its input"
-    print(f"== {len(passed)} of {len(inputs)} inputs are passed, none is skipped, and {len(outputs) - len(results)} were repeated")
+    print(f"== {len(passed)} of {len(inputs)} inputs are passed, none is skipped, {len(outputs) - len(results)} were repeated")
     return len(passed)
 
 
