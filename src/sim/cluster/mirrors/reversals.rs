@@ -104,6 +104,11 @@ async fn check_equal(pair: &Pair) {
 /// Fails over while the producers go on at the old primary. Returns a transaction that is still open there.
 async fn fail_over(pair: &Rc<Pair>) -> Producer {
     let (mut old, exec) = (Caller::new(&pair.source), &pair.copy.exec);
+    // After a reversal, a failover is refused until the positions have been copied once.
+    pair.until("the positions are copied", |it| {
+        it.coverage.iter().any(|it| it.subject.as_str() == "groups" && it.state.as_str() == "complete")
+    })
+    .await;
     start_producers(pair);
     let (mut split, mut open) =
         (Producer::start(&mut old, Some("split")).await, Producer::start(&mut old, Some("open")).await);
