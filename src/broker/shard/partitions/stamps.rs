@@ -6,7 +6,7 @@
 use futures_lite::future::or;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::notify::Notify;
-use ringlog_cluster::{Command, CommandOutcome, MetadataVersion};
+use ringlog_cluster::{Command, CommandOutcome, MetadataVersion, PartitionEntry};
 use ringlog_io::IoError;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
@@ -114,9 +114,12 @@ impl Stamps {
         if node.view().read().metadata_version() < MetadataVersion::V0_5 {
             return false;
         }
-        // An older copy keeps its stamp while replicas wait, or a restart would trust it.
+        // An older copy keeps its stamp while replicas wait, or a restart would trust it, and doubt the later disk.
+        let waits = |it: &PartitionEntry| {
+            it.offline.contains(&broker) || !it.has_leader() && it.replicas.contains(&broker)
+        };
         let is_waiting = (0..self.stamps.len()).any(|dir| self.is_outdated(dir))
-            && node.view().read().partitions().any(|(_, _, entry)| entry.offline.contains(&broker));
+            && node.view().read().partitions().any(|(_, _, entry)| waits(entry));
         let written = Rc::new(RefCell::new(Vec::new()));
         let begin = |dir: &DataDir| {
             if is_waiting && self.is_outdated(dir.index) {
