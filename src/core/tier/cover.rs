@@ -34,7 +34,7 @@ pub struct Cover {
     pub parts: Vec<Part>,
     /// `LogCopy::id` of the blocks.
     pub copy: u64,
-    /// The labels' latest `complete_ms` up to the first gap, and up to the end.
+    /// The labels' last `complete_ms` up to the first gap, and up to the end.
     pub gapless_ms: i64,
     pub complete_ms: i64,
 }
@@ -159,11 +159,10 @@ impl Evidence<'_> {
             compacted.filter_map(|it| Some(it.tier.as_ref()?.end)).filter(|_| self.reach != Reach::KnownEnd);
         let indexed = if self.is_compacted && self.copy != Some(copy) { &[] } else { self.indexed };
         let parts = self.tile(indexed, &usable, needed.fold(self.offsets.end, Offset::max));
+        // The last block counts, and not the latest time, which may come from a clock that was ahead.
         let ms_below = |end| {
-            usable
-                .iter()
-                .filter(|it| it.1.entry.summary.end <= end)
-                .fold(0, |ms, it| it.1.complete_ms.max(ms))
+            let times = usable.iter().map(|it| (it.1.entry.summary.end, it.1.complete_ms));
+            times.filter(|(upto, ms)| *upto <= end && *ms > 0).max().map_or(0, |(_, ms)| ms)
         };
         let end = parts.last().map_or(self.offsets.start, |it| it.offsets.end);
         let first_gap = parts.iter().find(|it| it.block.is_none()).map_or(end, |it| it.offsets.start);

@@ -7,6 +7,7 @@ use super::downloads::Downloads;
 use super::round::NewBlob;
 use super::witnesses::Witnesses;
 use bytes::Bytes;
+use ringlog_base::expiry::CLOCK_TOLERANCE_MS;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{Location, TierChange, TierHead};
 use ringlog_io::TimeSlice;
@@ -441,7 +442,10 @@ impl Upload {
     fn complete_ms(&self, end: Offset) -> i64 {
         // A new leader restarts the rewrite of a first copy only if `complete_ms` is 0, so it stays 0 until the rewrite ends.
         let is_unfinished = self.head.complete_ms == 0 && self.wants_rewrite;
-        self.head.complete_ms.max(if is_unfinished { 0 } else { self.progress.complete_ms(end) })
+        let times = [self.head.complete_ms, if is_unfinished { 0 } else { self.progress.complete_ms(end) }];
+        // A time from a clock that was ahead would vouch for records that aren't written yet.
+        let latest_ms = self.downloads.node().agreed_now().wall_ms + CLOCK_TOLERANCE_MS;
+        times.into_iter().filter(|ms| *ms <= latest_ms).max().unwrap_or(0)
     }
 
     /// What is to be committed. Even an upload that has failed may have moved the start.

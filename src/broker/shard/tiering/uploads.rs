@@ -121,7 +121,7 @@ impl Uploads {
 
     /// Intervals end by the wall clock, so that all shards share their objects, and all brokers a snapshot.
     pub(super) fn begin_survey(&self) -> Survey {
-        let ((number, last_ms), now_ms) = (self.surveyed.get(), self.downloads.node().world().wall_ms());
+        let ((number, last_ms), now_ms) = (self.surveyed.get(), self.downloads.node().agreed_now().wall_ms);
         self.surveyed.set((number + 1, now_ms));
         Survey {
             number: number + 1,

@@ -58,6 +58,25 @@ fn a_restored_group_goes_on_at_its_first_input_without_a_result() {
     });
 }
 
+#[test]
+fn a_clock_that_was_ahead_vouches_for_no_later_result() {
+    Seeds::new(1, 6).run(|seed| {
+        run(seed, SINGLE, &[], async |site, mut writer| {
+            site.create_topic(RESULTS.0, 1, &[]).await;
+            let wanted = work(site, &mut writer).await;
+            for error_ms in [86_400_000, 0] {
+                site.cluster.nodes[0].set_clock_error(error_ms);
+                site.exec.sleep(SAVED).await;
+            }
+            hold_up_results(site).await;
+            work(site, &mut writer).await;
+            site.exec.sleep(SAVED).await;
+            let mut caller = restore::replace(site, SINGLE, 1, 0).await.caller();
+            assert_eq!(committed(&mut caller, GROUP).await[&named(PLACE)].0, wanted);
+        });
+    });
+}
+
 /// A member of the share group.
 struct Worker(Client, ShareFetchRequest);
 

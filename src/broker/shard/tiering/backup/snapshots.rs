@@ -159,7 +159,7 @@ impl Snapshots {
         let mut defaults = node.retention_defaults().to_vec();
         let minutes = node.conf().groups.offsets_retention.as_secs() / 60;
         defaults.push((Snapshot::OFFSETS_RETENTION.to_owned(), minutes.to_string()));
-        let snapshot = Snapshot::encode(&view.read(), &defaults, node.world().wall_ms(), self.interval);
+        let snapshot = Snapshot::encode(&view.read(), &defaults, node.agreed_now().wall_ms, self.interval);
         let due = self.kept.due(&view.read(), now, self.interval);
         let pause = Duration::from_secs(snapshot.len() as u64 / BYTES_PER_SECOND);
         self.next_attempt = self.next_attempt.max(now + pause.min(self.interval));
