@@ -9,9 +9,10 @@
 
 use ringlog_base::shared_names::{DIRECTORY_FORMAT, IDENTITY_FILES};
 use ringlog_base::{BrokerEpoch, TopicId};
+use ringlog_shard::{CLOCK_FILE, clock_file_at};
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 /// The file that identifies a data directory. It never changes.
@@ -84,6 +85,7 @@ impl DataDir {
             Some(text) => restore_identity(path, &text),
             None => write_identity(path, &identity).map_err(|error| at("can't be written", error))?,
         }
+        date_data(path);
         Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
     }
 
@@ -119,6 +121,17 @@ impl DataDir {
         overwrite(&running, &text).or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
         std::fs::rename(running, self.path.join(CLEAN_MARKER))?;
         sync_dir(&self.path)
+    }
+}
+
+/// Gives logs that lack the file `clock` the time of their last change. Otherwise they would expire by whatever the clock says.
+fn date_data(path: &Path) {
+    let file = path.join(CLOCK_FILE);
+    let entries = (!file.exists()).then(|| std::fs::read_dir(path.join(LOG_DIR)).ok()).flatten();
+    let times = entries.into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
+    if let Some(ms) = times.map(|it| it.mtime().saturating_mul(1000)).max() {
+        // A broker must start on a full disk.
+        _ = std::fs::write(file, clock_file_at(ms));
     }
 }
 
@@ -359,6 +372,22 @@ mod tests {
             assert!(DataDir::open(path, 1, None).unwrap_err().contains("there is no sound copy"));
             std::fs::write(path.join(IDENTITY_FILES[0]), toml::to_string(&identity).unwrap()).unwrap();
             assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
+        });
+    }
+
+    #[test]
+    fn logs_without_a_clock_file_get_the_time_of_their_last_change() {
+        with_stopped("dated", |path, _| {
+            std::fs::create_dir(path.join(LOG_DIR)).unwrap();
+            let open_after_change = |seconds| {
+                let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+                let file =
+                    std::fs::File::create(path.join(LOG_DIR).join(format!("journal-{seconds}"))).unwrap();
+                file.set_modified(time).unwrap();
+                DataDir::open(path, 1, None).unwrap();
+                std::fs::read(path.join(CLOCK_FILE)).unwrap()
+            };
+            assert_eq!([7, 9].map(open_after_change), [7000; 2].map(clock_file_at));
         });
     }
 

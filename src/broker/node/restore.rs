@@ -9,6 +9,8 @@ use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use std::path::Path;
 
+pub use ringlog_shard::{CLOCK_FILE, clock_file_at};
+
 /// The file in the data directory. It has `TierCommand::BeginRestore`, as `new_users::encode` writes it.
 pub const FILE: &str = "restore";
 

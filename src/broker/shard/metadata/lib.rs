@@ -19,6 +19,7 @@ mod shutdown;
 
 use apply::MetadataChange;
 use clock::ClockKeeper;
+pub use clock::{CLOCK_FILE, clock_file_at};
 use health::Health;
 use lease::LeaseKeeper;
 use logging::{BrokerLogger, Obstacle, WaitLogger};

@@ -200,6 +200,9 @@ async fn run(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -> Res
         report::print_plan(&plan);
     }
     let command = Command::Tier(TierCommand::BeginRestore { claim, brokers });
+    // A new machine may have a wrong clock, so the time since the snapshot counts as a downtime.
+    write_private_file(&dir.join(ticket::CLOCK_FILE), &ticket::clock_file_at(plan.saved.snapshot.written_ms))
+        .map_err(unwritable)?;
     write_private_file(&dir.join(ticket::FILE), &new_users::encode(&[command])).map_err(unwritable)?;
     print_line(&format!(
         "The restore is prepared. Start this broker first. The topics appear with {}.",

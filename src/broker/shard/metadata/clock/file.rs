@@ -10,14 +10,20 @@ use ringlog_io::IoError;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
 
-const FILE: &str = "clock";
+pub const CLOCK_FILE: &str = "clock";
+
+/// The file for data that was last known to be in use at this time. The next start takes the time since then for a downtime.
+#[must_use]
+pub fn clock_file_at(wall_ms: i64) -> Vec<u8> {
+    encode(&ClockVerdict { offset_ms: wall_ms, jumps: Vec::new(), right_offset_ms: None }, 0)
+}
 
 /// The stored verdict with the latest confirmed time, as if no time had passed since.
 pub(super) async fn read(node: &NodeContext, dirs: &EveryDir) -> Option<ClockVerdict> {
     let mut blocks = Vec::new();
     for dir in dirs.ready() {
         let add = async {
-            if let Ok(file) = dir.files.open(&dir.path.join(FILE)).await {
+            if let Ok(file) = dir.files.open(&dir.path.join(CLOCK_FILE)).await {
                 blocks.extend(file.read(0, BLOCK_BYTES).await.ok().map(|block| block.to_vec()));
             }
         };
@@ -34,7 +40,7 @@ pub(super) async fn write(dirs: &EveryDir, verdict: &ClockVerdict, mono_ms: i64)
 }
 
 async fn write_file(dir: DataDir, bytes: Vec<u8>) -> Result<(), IoError> {
-    let (files, path) = (&dir.files, dir.path.join(FILE));
+    let (files, path) = (&dir.files, dir.path.join(CLOCK_FILE));
     let (file, is_new) = match files.open(&path).await {
         Err(IoError::NotFound(_)) => (files.create(&path).await?, true),
         opened => (opened?, false),

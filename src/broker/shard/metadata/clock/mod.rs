@@ -4,4 +4,5 @@ mod file;
 mod judge;
 mod keeper;
 
+pub use file::{CLOCK_FILE, clock_file_at};
 pub(super) use keeper::ClockKeeper;
