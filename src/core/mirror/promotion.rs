@@ -147,8 +147,11 @@ fn obstacles(report: &PartitionReport, source_end: Offset, evidence: &Evidence<'
     found
 }
 
+/// A copy that has reached the source's end this recently shows that the source lives.
+const SERVED_LAG_MS: i64 = 2000;
+
 /// The topics that the source still serves, so that they can be promoted. After a failover both clusters would take their
-/// writes. `ends` has the source's answers. `reports` count as well if the source was too slow to answer this broker.
+/// writes. `ends` has the source's answers. Without them `reports` count, because the fetchers know all brokers of the source.
 #[must_use]
 pub fn find_served<'a>(
     cluster: &'a ClusterState,
@@ -158,9 +161,9 @@ pub fn find_served<'a>(
 ) -> Vec<&'a str> {
     let is_answered = |key: TopicPartition| match ends {
         Some(ends) => ends.contains_key(&key),
-        None => {
-            reports.get(&key).is_some_and(|it| it.problem.is_none() && it.source_end >= 0 && it.lag_ms == 0)
-        }
+        None => reports.get(&key).is_some_and(|it| {
+            it.problem.is_none() && it.source_end >= 0 && (0..SERVED_LAG_MS).contains(&it.lag_ms)
+        }),
     };
     let served = |id: &TopicId| {
         let (topic, mirrored) = cluster.topic_by_id(*id).zip(cluster.mirrored(*id))?;

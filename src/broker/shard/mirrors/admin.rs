@@ -226,19 +226,20 @@ impl Job<'_> {
         Ok(commands)
     }
 
-    /// Asks a source that should be gone for its topics. Returns the end offsets that it names, or `None` if it has neither
-    /// answered nor failed in time.
+    /// Asks a source that should be gone for its topics. Returns the end offsets that it names, or `None` if no broker of
+    /// its bootstrap addresses has answered in time.
     async fn ask_for_life(&mut self, mirror: &Mirror, topics: &[TopicId]) -> Option<SourceEnds> {
-        let (node, mut source, mut ends) = (self.node, Source::new(self.node, mirror), SourceEnds::new());
+        let (node, mut source, mut ends) = (self.node, Source::new(self.node, mirror), None);
         let ask = async {
             let Ok(view) = source.view(None, None).await else { return };
             let mut following = topics.to_vec();
             following
                 .retain(|id| node.view().read().mirrored(*id).is_some_and(|it| it.phase.follows_source()));
             omissions::find_deleted(&node.view().read(), &following, &view, &mut self.findings);
-            ends = source.ends_of(&view, &following).await;
+            ends = Some(source.ends_of(&view, &following).await);
         };
-        node.within(SOURCE_WAIT, ask).await.then_some(ends)
+        node.within(SOURCE_WAIT, ask).await;
+        ends
     }
 
     /// Finds what a failover of these topics would lack, and whether the source still serves them. Apart from that only

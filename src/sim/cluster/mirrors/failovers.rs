@@ -1,11 +1,12 @@
 //! What a failover checks and mends before it allows writes.
 
 use super::histories::{place, run};
-use super::moves::take_over;
-use super::{EVENTS, MIRROR, Pair};
+use super::moves::{layouts, take_over};
+use super::{EVENTS, MIRROR, Pair, client_address, run_pair};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::cluster::caller::{Caller, To};
 use crate::cluster::writer::{Producer, commit, committed, delete_records};
+use crate::exec::Exec;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::{Place, groups, topics};
 use ringlog_base::Offset;
@@ -86,6 +87,24 @@ fn a_failover_beside_a_living_source_has_to_be_forced() {
             pair.until("the topic still follows", |it| it.topics[0].phase.as_str() == "paused").await;
             assert_eq!(obstacles(pair, AlterMirrorRequest { is_forced: true, ..request() }).await, [""; 0]);
             pair.until("the failover ends", |it| it.topics[0].phase.as_str() == "failed-over").await;
+        });
+    });
+}
+
+#[test]
+fn a_source_lives_although_its_bootstrap_broker_is_down() {
+    Seeds::new(1, 4).run(|seed| {
+        let exec = Exec::new(seed);
+        run_pair(&exec, [layouts(&exec)[1]; 2], async |pair| {
+            pair.create_topic(EVENTS, 3, &[]).await;
+            let (mut request, first) = (Action::Create.request(MIRROR), &pair.source.nodes[0]);
+            request.source.bootstrap = vec![client_address(first).into()];
+            pair.alter(request).await;
+            pair.until("the topic is copied", |it| it.topics.len() == 1).await;
+            pair.copy.exec.sleep(Duration::from_secs(5)).await;
+            first.end(ProcessEnd::Kill).await;
+            pair.copy.exec.sleep(Duration::from_secs(15)).await;
+            assert_eq!(obstacles(&pair, Action::Failover.request(MIRROR)).await, ["source"]);
         });
     });
 }
