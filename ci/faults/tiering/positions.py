@@ -14,7 +14,7 @@ from typing import Any
 
 from cluster import Cluster, wait_for
 from common import TIERED, arguments, flags, quick, ringlog
-from confluent_kafka import TopicPartition
+from confluent_kafka import KafkaException, TopicPartition
 from stores import STORES
 from topics import Topic, consumer, producer
 
@@ -64,8 +64,13 @@ def running(work: Callable[..., None], *words: object) -> Iterator[None]:
 
 
 def positions(bootstrap: str) -> list[int]:
-    with consumer(bootstrap, {**GROUP, "isolation.level": "read_uncommitted"}) as reader:
-        return [max(it.offset, 0) for it in reader.committed([TopicPartition("in", it) for it in PARTITIONS], 120)]
+    def ask() -> list[int] | None:
+        """The client doesn't repeat the request while a coordinator moves."""
+        with consumer(bootstrap, {**GROUP, "isolation.level": "read_uncommitted"}) as reader, contextlib.suppress(KafkaException):
+            return [max(it.offset, 0) for it in reader.committed([TopicPartition("in", it) for it in PARTITIONS], 120)]
+        return None
+
+    return wait_for("the coordinator answers", ask, 120, 0.5)
 
 
 def work_until_lost(cluster: Cluster, is_held_up: bool) -> None:
