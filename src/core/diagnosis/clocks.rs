@@ -73,8 +73,7 @@ fn delayed_expiry(clock: &Clock) -> Option<Finding> {
         "Broker {id} has suspended expiry by its new time: its clock has moved ahead by {by}, in a jump or a downtime, and no \
          second clock confirms that."
     );
-    let effect =
-        "Records stay until the broker has run for their retention time. Offsets and tombstones stay longer.";
+    let effect = "Records stay until the broker has run for their retention time. Offsets, tombstones and tiered records stay longer.";
     let advice = "Check the date of that machine (`timedatectl`), and correct it if it is wrong. If it is right, there is \
                   nothing to do: the broker accepts it after running for as long again, at most for a week.";
     let level = if clock.unconfirmed_ms >= LONG_DOWNTIME_MS { Level::Warning } else { Level::Note };
