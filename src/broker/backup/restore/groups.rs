@@ -26,7 +26,9 @@ pub(super) async fn results_ms(
     // A partition without a complete upload owes the store nothing from before it was created or tiered.
     if !unknown.is_empty() {
         let lacks_all = |it: &Snapshot| !result_times(&it.state).any(|(key, _)| unknown.contains(&key));
-        ms = ms.min(place.find_before(store, *epoch, &lacks_all).await?.map_or(0, |it| it.written_ms));
+        // An earlier snapshot has a later time if the clock was set back in between.
+        let earlier = place.find_before(store, *epoch, &lacks_all).await?.map(|it| it.written_ms);
+        ms = ms.min(earlier.filter(|it| *it <= snapshot.written_ms).unwrap_or(0));
     }
     Ok((ms - skew_ms(&snapshot.state, snapshot.interval)).max(0))
 }

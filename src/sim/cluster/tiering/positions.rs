@@ -77,6 +77,23 @@ fn a_clock_that_was_ahead_vouches_for_no_later_result() {
     });
 }
 
+#[test]
+fn a_clock_that_is_set_back_makes_a_restored_group_skip_nothing() {
+    Seeds::new(1, 6).run(|seed| {
+        run(seed, SINGLE, &[], async |site, mut writer| {
+            site.create_topic(RESULTS.0, 1, &[]).await;
+            let with_results = work(site, &mut writer).await;
+            hold_up_results(site).await;
+            site.cluster.nodes[0].set_clock_error(-1_800_000);
+            site.exec.sleep(SAVED).await;
+            work(site, &mut writer).await;
+            site.exec.sleep(SAVED).await;
+            let mut caller = restore::replace(site, SINGLE, 0, 0).await.caller();
+            assert!(committed(&mut caller, GROUP).await[&named(PLACE)].0 <= with_results);
+        });
+    });
+}
+
 /// A member of the share group.
 struct Worker(Client, ShareFetchRequest);
 
