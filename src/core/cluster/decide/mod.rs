@@ -55,6 +55,7 @@ fn refuse_entry<T>(state: &ClusterState, what: &str) -> Result<T, CommandError> 
 /// records can always be applied, in order, to the state that they were decided on.
 #[must_use]
 pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, CommandOutcome) {
+    let done = |records| Ok((records, CommandOutcome::Done));
     let decided = match command {
         Command::FoundCluster { history } => versions::found(state, history),
         Command::RaiseVersion { version, validate_only } => versions::raise(state, version, validate_only),
@@ -62,13 +63,13 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::SetBrokerState { broker, epoch, fenced, shutting_down } => {
             brokers::set_state(state, broker, epoch, BrokerFlags { fenced, shutting_down })
         }
-        Command::FenceBrokers { brokers } => Ok((brokers::fence_all(state, &brokers), CommandOutcome::Done)),
+        Command::FenceBrokers { brokers } => done(brokers::fence_all(state, &brokers)),
         Command::YieldLeadership { leader, successions } => {
-            Ok((succession::yield_leadership(state, leader, &successions), CommandOutcome::Done))
+            done(succession::yield_leadership(state, leader, &successions))
         }
         Command::DemoteBroker { broker, epoch, demotion } => demotion::demote(state, broker, epoch, demotion),
         Command::RemoveFollower { leader, follower } => {
-            Ok((demotion::remove_follower(state, leader, follower), CommandOutcome::Done))
+            done(demotion::remove_follower(state, leader, follower))
         }
         Command::UnregisterBroker { id } => brokers::unregister(state, id),
         Command::AlterIsr { broker, broker_epoch, changes } => {
@@ -87,11 +88,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::StampDirs { broker, broker_epoch, stamps } => {
             stamps::note(state, broker, broker_epoch, stamps)
         }
-        Command::NoteLoss { partition, loss } => {
-            Ok((Vec::from_iter(state.loss_record(partition, loss)), CommandOutcome::Done))
-        }
-        Command::BalanceLeaders => Ok((election::balance(state), CommandOutcome::Done)),
-        Command::HandOverLeaders => Ok((election::hand_over(state), CommandOutcome::Done)),
+        Command::NoteLoss { partition, loss } => done(Vec::from_iter(state.loss_record(partition, loss))),
+        Command::BalanceLeaders => done(election::balance(state)),
+        Command::HandOverLeaders => done(election::hand_over(state)),
         Command::Reassign { moves, factor_may_change } => {
             Ok(reassign::reassign(state, &moves, factor_may_change))
         }
