@@ -1,4 +1,5 @@
 //! Runs a real broker with a folder as its object store. `ci/faults/tiering` has the tests with servers.
+#![expect(clippy::disallowed_methods, reason = "the test damages an object of the store")]
 
 use crate::broker::{Launch, TestDir, binary, wait_for};
 use crate::commands::Cluster;
