@@ -4,13 +4,16 @@ use super::caller::{Caller, Log};
 use super::writer::{Producer, commit, committed};
 use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario};
 use crate::broker::{ProcessEnd, SimNode};
+use crate::disk::ROOT;
 use crate::mounts::{Volume, mount_point};
 use crate::moves::{begin_move, wait_for_moves};
 use crate::workload::topic_name;
 use ringlog_admin::Place;
 use ringlog_admin::partitions::{Isolation, LATEST};
 use ringlog_cluster::Command;
+use ringlog_io::FileSystem;
 use ringlog_seeds::Seeds;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -179,6 +182,28 @@ fn a_group_skips_no_record_after_an_unclean_election() {
                     assert_eq!(committed(&mut scene.caller, group).await[&scene.place].0, offset, "{group}");
                 }
             }
+        });
+    });
+}
+
+#[test]
+fn a_lost_log_takes_no_group_back_if_another_replica_has_its_records() {
+    Seeds::new(2, 12).run(|seed| {
+        run(seed, ClusterLayout { factor: 3, ..LAYOUT }, 1, async |scene| {
+            let (cluster, node) = (scene.cluster.clone(), scene.node.clone());
+            let folder = Path::new(ROOT).join(format!("log/{}", node.logs().first().expect("a log")));
+            let end = scene.write(5).await.end;
+            commit(&mut scene.caller, "group", &scene.place, end).await;
+            // The broker that stops last is the only one in sync.
+            let brokers = cluster.nodes.iter().filter(|it| it.id() != node.id() && it.id() <= LAYOUT.brokers);
+            for broker in brokers.clone().chain([&node]) {
+                broker.end(ProcessEnd::Stop).await;
+            }
+            node.disk().remove_dir(&folder).await.expect("the folder exists");
+            brokers.chain([&node]).for_each(SimNode::launch);
+            health::wait_until_healthy(&cluster).await;
+            assert_eq!(scene.write(0).await.end, end);
+            assert_eq!(committed(&mut scene.caller, "group").await[&scene.place].0, end);
         });
     });
 }

@@ -410,7 +410,8 @@ impl MetadataApplier {
         match opened {
             Ok(OpenedLog { state, status, has_lost_end }) => {
                 if has_lost_end {
-                    losses::report(&self.node, key, Loss { epoch: epoch_max, end: Some(state.log_end) });
+                    let loss = Loss { epoch: epoch_max, end: Some(state.log_end) };
+                    self.node.world().spawn(losses::report_lost_end_task(self.replicas.clone(), key, loss));
                 }
                 let replica = Replica::new(self.node.id(), rules, state);
                 let meter = self.replicas.busy_topics().meter(key.topic, &name);
