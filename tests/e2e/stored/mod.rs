@@ -42,6 +42,8 @@ fn this_build_opens_what_it_stores() {
         fs::create_dir_all(scratch.0.join(folder)).expect("a folder for the test");
     }
     let keep = |scratch: &TestDir, end| {
+        // A container may forbid copying a socket.
+        _ = fs::remove_file(scratch.0.join("a/admin.sock"));
         run(Command::new("cp").args(["-R", "--sparse=always"]).arg(&scratch.0).arg(sample.0.join(end)));
     };
 
