@@ -120,8 +120,8 @@ fn drop_passing(value: &mut Value) {
             fields.values_mut().for_each(drop_passing);
         }
         Value::Array(values) => {
-            // A mirror lists what it couldn't ask its source about.
-            values.retain(|it| it["copy"] != "unknown" || it["subject"].is_null());
+            // Of a mirror's other subjects, only those that are left out are stored.
+            values.retain(|it| it["copy"] == "left out" || it["subject"].is_null());
             values.iter_mut().for_each(drop_passing);
         }
         _ => {}
