@@ -252,9 +252,7 @@ impl Survey<'_> {
             |offset| remains.blocks.iter().find(|it| it.offsets().contains(&offset) && !it.is_missing());
         let saved_ms =
             if rebuilt.cover.gaps().any(|it| it.start < head.end()) { 0 } else { head.complete_ms };
-        // The head is newer than the labels of its blocks, and has dropped the times of a clock that was ahead.
-        let has_news = head.complete_ms == 0 || rebuilt.head.end() > head.end();
-        rebuilt.head.complete_ms = head.complete_ms.max(if has_news { rebuilt.cover.complete_ms } else { 0 });
+        rebuilt.head.complete_ms = head.complete_ms.max(rebuilt.cover.complete_ms);
         Ok(Planned {
             commits: Vec::new(),
             groups: SortedSet::new(),
