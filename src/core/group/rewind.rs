@@ -36,8 +36,9 @@ pub struct Restored<'a> {
 
 #[derive(Debug, Default)]
 struct History {
-    /// The point after which the last commit lies, and the commit in force at that point.
+    /// The last point (see `Rewind`) before the newest commit.
     point: u64,
+    /// The commit that was in force at `point`.
     then: Option<OffsetCommitValue>,
     /// The lowest position since the point; `None` if the group had none at some time.
     lowest: Option<Offset>,

@@ -150,8 +150,9 @@ fn obstacles(report: &PartitionReport, source_end: Offset, evidence: &Evidence<'
 /// A copy that has reached the source's end this recently shows that the source lives.
 const SERVED_LAG_MS: i64 = 2000;
 
-/// The topics that the source still serves, so that they can be promoted. After a failover both clusters would take their
-/// writes. `ends` has the source's answers. Without them `reports` count, because the fetchers know all brokers of the source.
+/// The topics that the source still serves. They need a promotion, because after a failover both clusters would take writes.
+///
+/// `ends` is `None` if no bootstrap broker has answered. The fetchers' `reports` decide then, since they know all brokers.
 #[must_use]
 pub fn find_served<'a>(
     cluster: &'a ClusterState,

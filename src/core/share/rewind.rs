@@ -28,8 +28,9 @@ impl State {
 
 #[derive(Debug, Default)]
 struct History {
-    /// The point after which the last record lies, and the state at that point.
+    /// The last rewind point before the newest record.
     point: u64,
+    /// The state at `point`.
     then: State,
     last: State,
     /// The lowest start since the point. `None` if it is unknown where the group began.

@@ -301,7 +301,7 @@ impl RepairJob {
         Ok(neighbours.find_markers(journal, search, new.segment.segment(), &new.lost).await?)
     }
 
-    /// What only the operator may give up. Without files, the lost batches were read, and fail their checks.
+    /// Describes the loss that needs the operator's consent. If it names no file, the batches are readable but corrupt.
     async fn loss(
         &self,
         lost: &[LostRange],
