@@ -8,6 +8,7 @@ use crate::place::Saved;
 use crate::rebuild::{Rebuild, Rebuilt, Remains};
 use crate::scan::{Labels, block_positions, list_objects, read_contents, scan};
 use bytes::Bytes;
+use ringlog_base::expiry::CLOCK_TOLERANCE_MS;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_cluster::{ClusterState, MetadataRecord, ObjectId, TierHead, sets_compaction};
 use ringlog_group::Adjustment;
@@ -130,7 +131,8 @@ impl Plan {
         state.tier().heads().for_each(|(key, _)| _ = labels.entry(key).or_default());
         let tables_max = if options.suspects.is_none() { TABLES_MAX } else { 0 };
         let positions = block_positions(store, objects.iter().take(tables_max)).await?;
-        let survey = Survey { store, state, objects: &objects, positions, options: &options };
+        let written_ms = saved.snapshot.written_ms;
+        let survey = Survey { store, state, written_ms, objects: &objects, positions, options: &options };
         let mut partitions = survey.examine_all(&labels).await?;
         // Only a gap is worth a request for every object of the store.
         let has_gap = |key: &TopicPartition| {
@@ -184,6 +186,8 @@ impl Plan {
 struct Survey<'a> {
     store: &'a dyn ObjectStore,
     state: &'a ClusterState,
+    /// The time of the snapshot.
+    written_ms: i64,
     objects: &'a SortedMap<ObjectId, u64>,
     positions: SortedMap<ObjectId, Vec<u32>>,
     options: &'a Options,
@@ -205,12 +209,27 @@ impl Survey<'_> {
         Ok(all)
     }
 
+    /// Drops a label's time if the snapshot is newer and knows an earlier one. It comes from a clock that was ahead, and
+    /// would vouch for records that weren't written yet.
+    fn without_wrong_time(&self, label: &Label, head: &TierHead) -> Label {
+        let latest_ms = match label.entry {
+            it if it.location.object.epoch >= self.state.tier().status().epoch => i64::MAX,
+            it if it.summary.end <= head.end() => head.complete_ms,
+            _ => self.written_ms + CLOCK_TOLERANCE_MS,
+        };
+        Label {
+            complete_ms: if label.complete_ms > latest_ms { 0 } else { label.complete_ms },
+            ..label.clone()
+        }
+    }
+
     async fn examine(&self, key: TopicPartition, labels: &[Label]) -> Result<Planned, ObjectError> {
         let (saved, epoch) = (self.state.tier().head(key), self.state.tier().status().epoch);
         // Records that were deleted after the snapshot are no loss, and must not return.
         let later = labels.iter().filter(|it| saved.is_none() || it.entry.location.object.epoch >= epoch);
         let start = later.filter_map(|it| Some(it.tier.as_ref()?.start)).max().unwrap_or(0);
         let head = saved.unwrap_or(TierHead::empty(start)).starting_at(start);
+        let labels = &Vec::from_iter(labels.iter().map(|it| self.without_wrong_time(it, &head)));
         let is_compacted = self
             .state
             .topic_by_id(key.topic)

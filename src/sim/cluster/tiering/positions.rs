@@ -78,6 +78,28 @@ fn a_clock_that_was_ahead_vouches_for_no_later_result() {
 }
 
 #[test]
+fn a_block_from_a_clock_that_was_ahead_vouches_for_no_later_result() {
+    Seeds::new(2, 12).run(|seed| {
+        run(seed, SINGLE, &[], async |site, mut writer| {
+            site.create_topic(RESULTS.0, 1, &[]).await;
+            site.exec.sleep(SAVED).await;
+            site.cluster.nodes[0].set_clock_error(86_400_000);
+            let with_results = work(site, &mut writer).await;
+            site.exec.sleep(SAVED).await;
+            site.cluster.nodes[0].set_clock_error(0);
+            // The next object of this partition would have a right time, and a restore reads only recent ones.
+            let mut other = Writer::start(site, Some("other")).await;
+            other.write(RESULTS).await;
+            site.exec.sleep(SAVED / 3).await;
+            work(site, &mut writer).await;
+            site.exec.sleep(SAVED).await;
+            let mut caller = restore::replace(site, SINGLE, 0, 0).await.caller();
+            assert!(committed(&mut caller, GROUP).await[&named(PLACE)].0 <= with_results);
+        });
+    });
+}
+
+#[test]
 fn a_clock_that_is_set_back_makes_a_restored_group_skip_nothing() {
     Seeds::new(1, 6).run(|seed| {
         run(seed, SINGLE, &[], async |site, mut writer| {
