@@ -133,7 +133,7 @@ fn no_controller(facts: &Facts) -> Option<Finding> {
         format!("The metadata quorum has lost its majority and has no leader{why}."),
         "No topic can be created or changed, and no partition gets a new leader when a broker fails.",
         format!(
-            "Start {whom}. More than half of all voters must run. If they do, repair the network between them and {}.",
+            "Start {whom}. More than half of all voters must run, and all of them for a new cluster's first start. If they do, repair the network between them and {}.",
             numbered("node", &without)
         ),
     );
