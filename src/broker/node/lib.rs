@@ -4,7 +4,7 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `start` | `Node`: from the configuration to the last flush |
+//! | `start`, `shard_thread` | `Node`: from the configuration to the last flush |
 //! | `data_dir` | the lock, the identity, and the marker of a clean shutdown |
 //! | `mount_points` | refuses a new directory whose disk isn't mounted |
 //! | `sockets` | binds the addresses |
@@ -35,6 +35,7 @@ mod mount_points;
 pub mod new_users;
 mod recent_log;
 pub mod restore;
+mod shard_thread;
 mod sockets;
 mod start;
 mod starts;
