@@ -26,7 +26,7 @@ mod source;
 mod status;
 mod turns;
 
-pub use dirs::{DataDir, EveryDir, FoundLogs, FutureLog, GRACE, HANG_TIME, ShardStorage};
+pub use dirs::{BlockFlush, DataDir, EveryDir, FoundLogs, FutureLog, GRACE, HANG_TIME, ShardStorage};
 pub use engine::{
     AppendRoom, Appender, ClosingLogs, DAMAGED_EXTENSION, DamagedLog, Demand, EraseProgress, Fetching,
     FlushTimes, LogContents, LogOpening, LogOwner, LogReader, LogStorage, MissingFiles, OpenError,

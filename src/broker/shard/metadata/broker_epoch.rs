@@ -10,14 +10,13 @@
 //! shutdown, which another file records (`DataDir` in `ringlog-node`).
 
 use ringlog_base::BrokerEpoch;
-use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::LastRun;
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::IoError;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
+use ringlog_storage::{BlockFlush, DataDir, EveryDir};
 
 /// The name of the epoch file in each data directory. Its single block contains two copies of the epoch and its bitwise
 /// complement, to detect and survive damage.
@@ -25,13 +24,9 @@ const FILE: &str = "broker.epoch";
 
 /// How the last process has left the data directory. That depends on the `durability` of that process, not of this one.
 pub(super) async fn last(node: &NodeContext, dirs: &EveryDir) -> Option<LastRun> {
-    let mut stored = Vec::new();
-    for dir in dirs.ready() {
-        let add = async { stored.extend(read(dir).await) };
-        if dir.all.are_several() { _ = node.within(HANG_TIME, add).await } else { add.await }
-    }
+    let stored = dirs.read_blocks(FILE).await.into_iter().filter_map(|(_, block)| decode(&block));
     // Of equal epochs, the clean shutdown counts.
-    stored.into_iter().chain(node.clean_epoch().map(LastRun::Complete)).max_by_key(|run| run.epoch())
+    stored.chain(node.clean_epoch().map(LastRun::Complete)).max_by_key(|run| run.epoch())
 }
 
 /// Reports the partitions for which no replica is known to have the records that this broker lost in its crash. Call
@@ -67,23 +62,10 @@ pub(super) async fn write(node: &NodeContext, dirs: &EveryDir, epoch: BrokerEpoc
 }
 
 async fn write_file(dir: DataDir, run: LastRun, is_needed: bool) -> Result<(), IoError> {
-    let (files, path) = (&dir.files, dir.path.join(FILE));
-    let file = match files.open(&path).await {
-        Err(IoError::NotFound(_)) if !is_needed => return Ok(()),
-        Err(IoError::NotFound(_)) => files.create(&path).await?,
-        opened => opened?,
-    };
-    let mut block = files.alloc(BLOCK_BYTES);
-    block.bytes_mut().fill(0);
-    block.bytes_mut()[..32].copy_from_slice(&encode(run));
-    file.write(0, &block.seal(BLOCK_BYTES)).await?;
-    file.sync().await?;
-    files.sync_dir(&dir.path).await
-}
-
-async fn read(dir: &DataDir) -> Option<LastRun> {
-    let file = dir.files.open(&dir.path.join(FILE)).await.ok()?;
-    decode(&file.read(0, BLOCK_BYTES).await.ok()?)
+    if !is_needed && matches!(dir.files.open(&dir.path.join(FILE)).await, Err(IoError::NotFound(_))) {
+        return Ok(());
+    }
+    dir.write_block(FILE, &encode(run), BlockFlush::BlockAndName).await
 }
 
 fn encode(run: LastRun) -> [u8; 32] {
@@ -108,6 +90,7 @@ fn decode_one(bytes: &[u8]) -> Option<LastRun> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::limits::BLOCK_BYTES;
 
     #[test]
     fn an_epoch_is_read_as_it_was_written_and_survives_a_flipped_bit() {

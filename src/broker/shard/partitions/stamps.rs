@@ -4,12 +4,10 @@
 //! metadata. So no crash and no missed write leaves a directory with a lower number than the metadata has.
 
 use futures_lite::future::or;
-use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome, MetadataVersion, PartitionEntry};
-use ringlog_io::IoError;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
+use ringlog_storage::{BlockFlush, DataDir, EveryDir};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -61,11 +59,8 @@ impl Stamps {
 
     /// Reads the stamps. Returns the indexes of the directories that are older copies.
     pub(super) async fn read(&self) -> Vec<usize> {
-        for dir in self.dirs.ready() {
-            let read = async { dir.files.open(&dir.path.join(FILE)).await?.read(0, BLOCK_BYTES).await };
-            let take =
-                async { self.stamps[dir.index].set(read.await.ok().and_then(|it| Stamp::decode(&it))) };
-            if dir.all.are_several() { _ = self.node.within(HANG_TIME, take).await } else { take.await }
+        for (dir, block) in self.dirs.read_blocks(FILE).await {
+            self.stamps[dir].set(Stamp::decode(&block));
         }
         (0..self.stamps.len()).filter(|dir| self.is_outdated(*dir)).collect()
     }
@@ -131,7 +126,8 @@ impl Stamps {
             };
             let (dir, stamps, written) = (dir.clone(), self.stamps.clone(), written.clone());
             Some(Box::pin(async move {
-                write(&dir, stamp, stamps[dir.index].get().is_none()).await?;
+                let flush = stamps[dir.index].get().map_or(BlockFlush::BlockAndName, |_| BlockFlush::Block);
+                dir.write_block(FILE, &stamp.encode(), flush).await?;
                 stamps[dir.index].set(Some(stamp));
                 written.borrow_mut().push((stamp.id, stamp.number));
                 Ok(())
@@ -146,23 +142,10 @@ impl Stamps {
     }
 }
 
-async fn write(dir: &DataDir, stamp: Stamp, is_first: bool) -> Result<(), IoError> {
-    let (files, path, bytes) = (&dir.files, dir.path.join(FILE), stamp.encode());
-    let file = match files.open(&path).await {
-        Err(IoError::NotFound(_)) => files.create(&path).await?,
-        opened => opened?,
-    };
-    let mut block = files.alloc(BLOCK_BYTES);
-    block.bytes_mut().fill(0);
-    block.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
-    file.write(0, &block.seal(BLOCK_BYTES)).await?;
-    file.sync().await?;
-    if is_first { files.sync_dir(&dir.path).await } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::limits::BLOCK_BYTES;
 
     #[test]
     fn a_damaged_stamp_is_no_lower_stamp() {

@@ -62,6 +62,10 @@ impl EveryDir {
         EveryDir { world: world.clone(), dirs: dirs.clone(), is_busy, finished: Rc::default() }
     }
 
+    pub(super) fn world(&self) -> &World {
+        &self.world
+    }
+
     /// The directories that are neither offline nor busy with an earlier write.
     pub fn ready(&self) -> impl Iterator<Item = &DataDir> {
         let is_alone = self.dirs.len() == 1;

@@ -8,8 +8,9 @@
 //! | `twins` | compares several logs of one partition |
 //! | `totals` | the questions and orders that concern all engines |
 //! | `moves`, `mover` | the moves in progress, and the task of one move |
-//! | `every_dir` | the node's own files, which every directory has |
+//! | `every_dir`, `block_files` | the node's own files, which every directory has |
 
+mod block_files;
 mod every_dir;
 mod homes;
 mod mover;
@@ -19,6 +20,7 @@ mod totals;
 mod twins;
 
 pub use crate::engine::HANG_TIME;
+pub use block_files::BlockFlush;
 pub use every_dir::{DataDir, EveryDir, GRACE};
 pub use moves::FutureLog;
 pub use start::FoundLogs;

@@ -5,10 +5,9 @@
 //! then the size and the age of each unconfirmed jump, all in ms.
 
 use ringlog_base::expiry::{ClockJump, ClockVerdict};
-use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::IoError;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_storage::{DataDir, EveryDir, HANG_TIME};
+use ringlog_storage::{BlockFlush, DataDir, EveryDir};
 
 pub const CLOCK_FILE: &str = "clock";
 
@@ -20,40 +19,19 @@ pub fn clock_file_at(wall_ms: i64) -> Vec<u8> {
 
 /// The stored verdict with the latest confirmed time, as if no time had passed since.
 pub(super) async fn read(node: &NodeContext, dirs: &EveryDir) -> Option<ClockVerdict> {
-    let mut blocks = Vec::new();
-    for dir in dirs.ready() {
-        let add = async {
-            if let Ok(file) = dir.files.open(&dir.path.join(CLOCK_FILE)).await {
-                blocks.extend(file.read(0, BLOCK_BYTES).await.ok().map(|block| block.to_vec()));
-            }
-        };
-        if dir.all.are_several() { _ = node.within(HANG_TIME, add).await } else { add.await }
-    }
+    let blocks = dirs.read_blocks(CLOCK_FILE).await;
     let mono_ms = node.now().mono_ms.cast_signed();
     let confirmed =
         |it: &ClockVerdict| it.jumps.iter().fold(it.offset_ms, |ms, jump| ms.saturating_sub(jump.ms));
-    blocks.iter().filter_map(|block| decode(block, mono_ms)).max_by_key(confirmed)
+    blocks.iter().filter_map(|(_, block)| decode(block, mono_ms)).max_by_key(confirmed)
 }
 
 pub(super) async fn write(dirs: &EveryDir, verdict: &ClockVerdict, mono_ms: i64) -> Result<(), IoError> {
-    dirs.write(&|dir| Some(Box::pin(write_file(dir.clone(), encode(verdict, mono_ms))))).await
-}
-
-async fn write_file(dir: DataDir, bytes: Vec<u8>) -> Result<(), IoError> {
-    let (files, path) = (&dir.files, dir.path.join(CLOCK_FILE));
-    let (file, is_new) = match files.open(&path).await {
-        Err(IoError::NotFound(_)) => (files.create(&path).await?, true),
-        opened => (opened?, false),
+    let begin = |dir: &DataDir| {
+        let (dir, bytes) = (dir.clone(), encode(verdict, mono_ms));
+        Some(Box::pin(async move { dir.write_block(CLOCK_FILE, &bytes, BlockFlush::Nothing).await }) as _)
     };
-    let mut block = files.alloc(BLOCK_BYTES);
-    block.bytes_mut().fill(0);
-    block.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
-    file.write(0, &block.seal(BLOCK_BYTES)).await?;
-    if is_new {
-        file.sync().await?;
-        files.sync_dir(&dir.path).await?;
-    }
-    Ok(())
+    dirs.write(&begin).await
 }
 
 fn encode(verdict: &ClockVerdict, mono_ms: i64) -> Vec<u8> {
@@ -79,6 +57,7 @@ fn decode(block: &[u8], mono_ms: i64) -> Option<ClockVerdict> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::limits::BLOCK_BYTES;
 
     #[test]
     fn a_verdict_keeps_its_ages_across_a_restart_and_a_damaged_one_is_ignored() {
