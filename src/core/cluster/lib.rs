@@ -38,7 +38,7 @@ pub use command::{
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use cordon::{INTERNAL_KEYS, LOG_DIRS_KEY};
-pub use decide::{acls_removed_by, check_config_change, check_new_mirrored_topic, decide, find_mirror};
+pub use decide::{check_config_change, check_new_mirrored_topic, decide, find_mirror};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use handover::{Handover, HandoverStep, LeaderMove, overtakes};

@@ -70,7 +70,7 @@ pub struct Mirror {
     pub source_cluster: String,
     pub source: MirrorSource,
     pub rules: MirrorRules,
-    /// The ACLs that the mirror has created. It removes them when the source does, and no others.
+    /// The ACLs that the mirror has created or adopted. It removes them when the source does, and no others.
     pub acls: Vec<AclBinding>,
     /// The topics that were deleted here, or reversed into another mirror, after their copy had ended.
     /// They aren't copied again, and neither are their ACLs.
@@ -221,7 +221,7 @@ pub enum MirrorCommand {
         topic: Box<SourceTopic>,
         now_ms: i64,
     },
-    /// Let the ACLs that a mirror has created follow the source's.
+    /// Replace `Mirror::acls`, and create and remove ACLs accordingly.
     FollowAcls {
         mirror: Str,
         acls: Vec<AclBinding>,

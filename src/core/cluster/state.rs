@@ -178,7 +178,7 @@ impl ClusterState {
     }
 
     /// The most users, delegation tokens, entities with quotas, and groups with settings, for each of these kinds.
-    pub(super) fn entries_max(&self) -> usize {
+    pub fn entries_max(&self) -> usize {
         let configured = self.broker_configs.get(METADATA_ENTRIES_KEY).and_then(|text| text.parse().ok());
         configured.unwrap_or(METADATA_ENTRIES_DEFAULT)
     }

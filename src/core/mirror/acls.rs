@@ -1,40 +1,59 @@
-//! Which of the source's ACLs a mirror copies.
+//! Which ACLs a mirror keeps here: the source's, as far as they concern what it copies (`docs/adr/0053-mirrors.md`).
 
-use crate::{Findings, SourceView};
+use crate::coverage::ACLS;
+use crate::{Findings, Selection, SourceView};
 use ringlog_admin::acls::Acl;
-use ringlog_base::plural;
-use ringlog_cluster::ClusterState;
-use ringlog_security::acl::{AclBinding, AclHost, AclOperation, PatternType, Permission, ResourceType};
+use ringlog_base::limits::ACLS_PER_METADATA_ENTRY;
+use ringlog_base::{SortedSet, plural};
+use ringlog_cluster::{ClusterState, is_internal_topic};
+use ringlog_security::acl::{
+    AclBinding, AclFilter, AclHost, AclOperation, PatternType, Permission, ResourceType,
+};
+use ringlog_wire::Str;
 
 /// The resources that applications use. Rights on the cluster would make the source's administrators administrators here.
 const COPIED: [ResourceType; 3] = [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId];
 
 /// Converts the source's ACLs. `None` if one that denies access can't be converted, because the others would then allow
 /// more than at the source.
-pub fn convert(source: &[Acl], findings: &mut Findings) -> Option<Vec<AclBinding>> {
-    let (mut acls, mut is_safe) = (Vec::new(), true);
+pub fn convert(source: &[Acl], findings: &mut Findings) -> Option<SortedSet<AclBinding>> {
+    let (mut acls, mut is_safe) = (SortedSet::new(), true);
     for acl in source {
-        let resource = ResourceType::from_code(acl.pattern.resource_type).filter(|it| COPIED.contains(it));
+        let resource = ResourceType::from_code(acl.pattern.resource_type)
+            .filter(|it| COPIED.contains(it) && acl.principal.starts_with("User:"));
         match resource.map(|resource| binding(resource, acl)) {
             None => findings.note(
-                "ACLs",
+                ACLS,
                 format!(
-                    "only those of topics, groups and transactional IDs are copied, not \"{}\"",
+                    "only those of users on topics, groups and transactional IDs are copied, not \"{}\"",
                     acl.text()
                 ),
             ),
-            Some(Some(binding)) => acls.push(binding),
+            Some(Some(binding)) => _ = acls.insert(binding),
             Some(None) if acl.permission == Permission::Allow.code() => {
                 findings.left_out(format!("ACL {}", acl.text()), "it isn't valid here");
             }
             Some(None) => {
                 findings
-                    .left_out("ACLs", format!("none is copied, because \"{}\" isn't valid here", acl.text()));
+                    .left_out(ACLS, format!("none is copied, because \"{}\" isn't valid here", acl.text()));
                 is_safe = false;
             }
         }
     }
     is_safe.then_some(acls)
+}
+
+fn binding(resource: ResourceType, acl: &Acl) -> Option<AclBinding> {
+    AclBinding::check_names(resource, &acl.pattern.name, &acl.principal).ok()?;
+    Some(AclBinding {
+        resource,
+        pattern: PatternType::from_code(acl.pattern.pattern_type)?,
+        name: acl.pattern.name.as_str().into(),
+        principal: acl.principal.as_str().into(),
+        host: AclHost::parse(acl.host.as_str().into()).ok()?,
+        operation: AclOperation::from_code(acl.operation)?,
+        permission: Permission::from_code(acl.permission)?,
+    })
 }
 
 /// Whether a mirror may remove the `count` ACLs that its source no longer lists. A source that has lost its metadata lists
@@ -61,40 +80,232 @@ pub fn may_remove(
     false
 }
 
-fn binding(resource: ResourceType, acl: &Acl) -> Option<AclBinding> {
-    AclBinding::check_names(resource, &acl.pattern.name, &acl.principal).ok()?;
-    Some(AclBinding {
-        resource,
-        pattern: PatternType::from_code(acl.pattern.pattern_type)?,
-        name: acl.pattern.name.as_str().into(),
-        principal: acl.principal.as_str().into(),
-        host: AclHost::parse(acl.host.as_str().into()).ok()?,
-        operation: AclOperation::from_code(acl.operation)?,
-        permission: Permission::from_code(acl.permission)?,
-    })
+/// The names to which an ACL applies. The wildcard is the empty prefix.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Names {
+    resource: ResourceType,
+    start: Str,
+    /// A prefix sorts before the names that it has.
+    is_exact: bool,
+}
+
+impl Names {
+    fn of(acl: &AclBinding) -> Self {
+        match (acl.pattern, acl.name.as_str()) {
+            (PatternType::Literal, "*") => {
+                Names { resource: acl.resource, start: Str::EMPTY, is_exact: false }
+            }
+            _ => Names {
+                resource: acl.resource,
+                start: acl.name.clone(),
+                is_exact: acl.pattern == PatternType::Literal,
+            },
+        }
+    }
+
+    fn exactly(resource: ResourceType, name: &Str) -> Self {
+        Names { resource, start: name.clone(), is_exact: true }
+    }
+
+    fn has(&self, other: &Names) -> bool {
+        self == other
+            || !self.is_exact && self.resource == other.resource && other.start.starts_with(&*self.start)
+    }
+
+    /// The members of a set that have none but these names.
+    fn within<'a>(&'a self, all: &'a SortedSet<Names>) -> impl Iterator<Item = &'a Names> {
+        all.range(self..).take_while(|it| self.has(it))
+    }
+
+    fn meets(&self, all: &SortedSet<Names>) -> bool {
+        let is_prefix = |end| {
+            let start = self.start.get(..end).map(Str::from);
+            start.is_some_and(|start| all.contains(&Names { start, is_exact: false, ..*self }))
+        };
+        self.within(all).next().is_some() || (0..=self.start.len()).any(is_prefix)
+    }
+
+    fn put_into(&self, acl: &AclBinding) -> AclBinding {
+        let (pattern, name) = match self {
+            _ if self.start.is_empty() => (PatternType::Literal, "*".into()),
+            Names { is_exact: true, .. } => (PatternType::Literal, self.start.clone()),
+            _ => (PatternType::Prefixed, self.start.clone()),
+        };
+        AclBinding { pattern, name, ..acl.clone() }
+    }
+}
+
+/// What this cluster has, from one mirror's point of view. Comparing it with a source can be slow, so it owns its data.
+#[derive(Clone, Debug, Default)]
+pub struct LocalAcls {
+    /// The topics that follow the source, and those among them that were this cluster's before a reversal.
+    copies: SortedSet<Names>,
+    reversed: SortedSet<Names>,
+    /// The topics whose copy has ended. This cluster's administrators decide who may use them.
+    moved: SortedSet<Names>,
+    /// The topics that aren't the mirror's.
+    foreign: SortedSet<Names>,
+    /// The mirror's ACLs, and all others.
+    held: SortedSet<AclBinding>,
+    others: SortedSet<AclBinding>,
+    acls_max: usize,
+}
+
+impl LocalAcls {
+    /// `planned` has the topics that count as copies, although they aren't yet.
+    #[must_use]
+    pub fn of(cluster: &ClusterState, mirror: &str, planned: &[Str]) -> Self {
+        let topic = |name: &Str| Names::exactly(ResourceType::Topic, name);
+        let (copies, acls_max) =
+            (planned.iter().map(topic).collect(), cluster.entries_max() * ACLS_PER_METADATA_ENTRY);
+        let mut it = LocalAcls { copies, acls_max, ..LocalAcls::default() };
+        for own in cluster.topics().filter(|it| !is_internal_topic(&it.name)) {
+            let names = topic(&own.name);
+            match cluster.mirrored(own.id).filter(|it| it.mirror.as_str() == mirror) {
+                _ if it.copies.contains(&names) => {}
+                Some(copy) if copy.phase.follows_source() => {
+                    it.reversed.extend(cluster.reversal(own.id).map(|_| names.clone()));
+                    it.copies.insert(names);
+                }
+                Some(_) => _ = it.moved.insert(names),
+                None => _ = it.foreign.insert(names),
+            }
+        }
+        it.others = cluster.acls().select(&AclFilter::default()).collect();
+        if let Some(mirror) = cluster.mirror(mirror) {
+            it.moved.extend(mirror.retired.iter().map(|(_, name)| topic(name)));
+            it.held = mirror.acls.iter().filter(|acl| it.others.remove(*acl)).cloned().collect();
+        }
+        it
+    }
+
+    /// The mirror's ACLs that aren't among these.
+    pub fn beyond<'a>(&'a self, wanted: &'a SortedSet<AclBinding>) -> impl Iterator<Item = &'a AclBinding> {
+        self.held.difference(wanted)
+    }
+
+    /// The ACLs that the mirror should have. `groups` has the selected groups of the source. `None` if they are too many.
+    pub fn wanted(
+        &self,
+        source: &SortedSet<AclBinding>,
+        (selection, groups): (&Selection, &[Str]),
+        findings: &mut Findings,
+    ) -> Option<SortedSet<AclBinding>> {
+        let claimed =
+            self.others.difference(source).map(Names::of).filter(|it| !it.start.is_empty()).collect();
+        let held: SortedSet<_> = self.held.iter().map(Names::of).collect();
+        let known = groups.iter().map(|it| Names::exactly(ResourceType::Group, it));
+        let mut own: SortedSet<_> =
+            source.iter().map(Names::of).chain(held.iter().cloned()).chain(known).collect();
+        own.retain(|it| is_selected(it, selection) && self.is_free(it, &claimed, held.contains(it)));
+        own.extend(self.copies.iter().cloned());
+        let mut wanted = SortedSet::new();
+        for acl in source {
+            wanted.extend(self.narrowed(acl, &own));
+            if wanted.len() > self.acls_max {
+                findings.left_out(ACLS, "there would be more of them than metadata.max.entries allows");
+                return None;
+            }
+            let names = Names::of(acl);
+            let is_of_interest =
+                !names.is_exact || names.resource != ResourceType::Topic && is_selected(&names, selection);
+            if is_of_interest && !wanted.contains(acl) && !self.others.contains(acl) {
+                let why = "it has names that the mirror doesn't copy, or that are in use here";
+                findings.note(ACLS, format!("\"{acl}\" is applied only to what is copied, because {why}"));
+            }
+        }
+        self.protect_moved(&mut wanted, findings);
+        self.find_unmatched(source, &wanted, findings);
+        Some(wanted)
+    }
+
+    /// Whether no application of this cluster can have any of these names. Groups and transactional IDs aren't in the
+    /// metadata, so the ACLs of this cluster's administrators stand for them.
+    fn is_free(&self, names: &Names, claimed: &SortedSet<Names>, is_held: bool) -> bool {
+        match names.resource {
+            ResourceType::Topic => {
+                !(names.meets(&self.foreign) || names.is_exact && names.meets(&self.moved))
+            }
+            _ => self.foreign.is_empty() || !names.start.is_empty() && (is_held || !names.meets(claimed)),
+        }
+    }
+
+    /// An ACL for those of its names that are the mirror's. Allow and Deny are cut alike, so these names get the source's
+    /// decisions. Only an ACL that a moved topic has had before goes on applying to it.
+    fn narrowed(&self, acl: &AclBinding, own: &SortedSet<Names>) -> Vec<AclBinding> {
+        let (names, mut parts) = (Names::of(acl), Vec::<&Names>::new());
+        for part in names.within(own) {
+            let is_settled = || part.meets(&self.moved) && !self.held.contains(&part.put_into(acl));
+            if !parts.last().is_some_and(|wider| wider.has(part)) && !is_settled() {
+                parts.push(part);
+            }
+        }
+        parts.into_iter().map(|it| it.put_into(acl)).collect()
+    }
+
+    /// Administrators fence a source by changing its ACLs, which must not lock out the clients that have moved here.
+    fn protect_moved(&self, wanted: &mut SortedSet<AclBinding>, findings: &mut Findings) {
+        let revoked: Vec<_> = self.held.difference(wanted).cloned().collect();
+        for acl in &revoked {
+            wanted.extend(Names::of(acl).within(&self.moved).map(|it| it.put_into(acl)));
+        }
+        let has_moved =
+            |it: &&AclBinding| it.permission == Permission::Allow && Names::of(it).meets(&self.moved);
+        let users: SortedSet<_> =
+            self.held.iter().chain(&self.others).filter(has_moved).map(|it| &*it.principal).collect();
+        let concerns = |it: &AclBinding, permission| {
+            let is_user =
+                users.contains(&*it.principal) || users.contains("User:*") || *it.principal == *"User:*";
+            it.permission == permission && it.resource != ResourceType::Topic && is_user && !users.is_empty()
+        };
+        let why = "its user has topics that have moved here";
+        for acl in revoked.into_iter().filter(|it| concerns(it, Permission::Allow)) {
+            findings.left_out(
+                format!("ACL {acl}"),
+                format!("the source has revoked it, but it stays, because {why}"),
+            );
+            wanted.insert(acl);
+        }
+        let is_new = |it: &AclBinding| !self.held.contains(it) && !self.others.contains(it);
+        for acl in wanted.extract_if(.., |it| concerns(it, Permission::Deny) && is_new(it)) {
+            findings.left_out(format!("ACL {acl}"), format!("it isn't copied, because {why}"));
+        }
+    }
+
+    /// Finds the rights on reversed topics that only this cluster grants. They may have been revoked before the reversal.
+    fn find_unmatched(
+        &self,
+        source: &SortedSet<AclBinding>,
+        wanted: &SortedSet<AclBinding>,
+        findings: &mut Findings,
+    ) {
+        let concerns = |it: &AclBinding| match it.resource {
+            ResourceType::Topic => Names::of(it).meets(&self.reversed),
+            other => COPIED.contains(&other) && self.foreign.is_empty() && !self.reversed.is_empty(),
+        };
+        let grants = self
+            .others
+            .iter()
+            .filter(|it| it.permission == Permission::Allow && it.principal.starts_with("User:"));
+        for acl in grants.filter(|it| concerns(it) && !source.contains(it) && !wanted.contains(it)) {
+            findings.left_out(
+                format!("ACL {acl}"),
+                "only this cluster has it, and the source may have revoked it",
+            );
+        }
+    }
+}
+
+fn is_selected(names: &Names, selection: &Selection) -> bool {
+    match (names.resource, names.is_exact) {
+        (ResourceType::Topic, true) => selection.has_topic_name(&names.start),
+        (ResourceType::Topic, false) => selection.has_all_topics_from(&names.start),
+        (ResourceType::Group, true) => selection.has_group(&names.start),
+        (ResourceType::Group, false) => selection.has_all_groups_from(&names.start),
+        // Nothing selects transactional IDs, so all of them count only if all topics do.
+        _ => !names.start.is_empty() || selection.has_all_topics_from(""),
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use ringlog_admin::acls::Pattern;
-
-    fn count(resource: ResourceType, permission: Permission, host: &str) -> Option<usize> {
-        let pattern = Pattern {
-            resource_type: resource.code(),
-            name: "n".into(),
-            pattern_type: PatternType::Literal.code(),
-        };
-        let (operation, permission) = (AclOperation::Read.code(), permission.code());
-        let acl = Acl { principal: "User:a".into(), pattern, operation, permission, host: host.into() };
-        convert(&[acl], &mut Findings::default()).map(|acls| acls.len())
-    }
-
-    #[test]
-    fn copies_never_allow_more_than_the_source() {
-        assert_eq!(count(ResourceType::Topic, Permission::Allow, "*"), Some(1));
-        assert_eq!(count(ResourceType::Cluster, Permission::Allow, "*"), Some(0));
-        assert_eq!(count(ResourceType::Topic, Permission::Allow, "10.0.0.0/99"), Some(0));
-        assert_eq!(count(ResourceType::Topic, Permission::Deny, "10.0.0.0/99"), None);
-    }
-}
+mod tests;

@@ -38,6 +38,12 @@ impl Pattern {
     fn matches(&self, name: &str) -> bool {
         self.0.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()))
     }
+
+    /// Whether all names with a prefix match. The second name goes on with every byte, beyond the length of any topic.
+    fn matches_all_from(&self, prefix: &str) -> bool {
+        let any: Vec<u8> = prefix.bytes().chain(0..=u8::MAX).collect();
+        self.matches(prefix) && self.0.as_ref().is_some_and(|regex| regex.is_match(&any))
+    }
 }
 
 impl Selection {
@@ -71,6 +77,17 @@ impl Selection {
     #[must_use]
     pub fn has_group(&self, name: &str) -> bool {
         self.groups.matches(name) && !self.exclude_groups.matches(name)
+    }
+
+    /// Whether every topic with a prefix is selected. An exclusion might have any of them.
+    #[must_use]
+    pub fn has_all_topics_from(&self, prefix: &str) -> bool {
+        self.exclude_topics.0.is_none() && self.topics.matches_all_from(prefix)
+    }
+
+    #[must_use]
+    pub fn has_all_groups_from(&self, prefix: &str) -> bool {
+        self.exclude_groups.0.is_none() && self.groups.matches_all_from(prefix)
     }
 
     /// Whether the subject of a finding is selected.

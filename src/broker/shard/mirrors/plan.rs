@@ -70,7 +70,7 @@ pub(super) async fn make(
         .await;
     }
     if mirror.rules.copies_acls {
-        survey::acls(source, mirror, findings).await;
+        survey::acls(source, (mirror, selection), &plan.topics, findings).await;
     } else if source.run(None, &ringlog_admin::acls::list(None)).await.is_ok_and(|acls| !acls.is_empty()) {
         findings.note("ACLs", "the source has ACLs, which are copied only with --acls");
     }

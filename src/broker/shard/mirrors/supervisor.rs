@@ -328,8 +328,8 @@ impl Supervisor {
         earlier.holdback.check_source(&watermarks);
         earlier.log_ends = source.log_ends(&view, watermarks).await;
         // Once all topics have moved, this cluster's administrators decide who may use them.
-        if !fetching.is_empty() {
-            self.follow_acls(source, findings).await;
+        if !self.topics(Phase::follows_source).is_empty() {
+            self.follow_acls(source, selection, findings).await;
         }
         let mut promoted = self.topics(|phase| !phase.follows_source());
         let is_copied_back =
@@ -381,9 +381,9 @@ impl Supervisor {
         Ok(())
     }
 
-    pub(super) async fn follow_acls(&self, source: &mut Source, findings: &mut Findings) {
+    pub(super) async fn follow_acls(&self, source: &mut Source, selection: &Selection, findings: &mut Findings) {
         if self.mirror.rules.copies_acls
-            && let Some(command) = survey::acls(source, &self.mirror, findings).await
+            && let Some(command) = survey::acls(source, (&self.mirror, selection), &[], findings).await
         {
             self.command(vec![command])
                 .await

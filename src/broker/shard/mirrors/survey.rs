@@ -1,14 +1,17 @@
 //! Reads the source's topics, settings and ACLs, and returns the commands that let this cluster follow them.
 
+use super::groups::{self, Stored};
 use super::hidden::HiddenTopics;
 use super::source::Source;
 use ringlog_admin::settings::{self, Resource};
-use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
+use ringlog_base::{PartitionIndex, SortedMap, SortedSet, TopicPartition};
 use ringlog_cluster::{Mirror, MirrorCommand, SourceTopic};
 use ringlog_conf::topic::Tiering;
 use ringlog_io::World;
+use ringlog_mirror::acls::{self, LocalAcls};
 use ringlog_mirror::topics::{self, Defaults};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
+use ringlog_security::acl::{AclBinding, ResourceType};
 use ringlog_wire::Str;
 
 /// The number of topics whose settings are requested together. Each takes some kilobytes.
@@ -157,32 +160,40 @@ pub(super) async fn commands(
     Ok(commands)
 }
 
-/// The command that lets the mirror's ACLs follow the source's, if they can be read.
+/// The command that lets the mirror's ACLs follow the source's, if they can be read. `planned` is for `LocalAcls::of`.
 pub(super) async fn acls(
     source: &mut Source,
-    mirror: &Mirror,
+    (mirror, selection): (&Mirror, &Selection),
+    planned: &[Str],
     findings: &mut Findings,
 ) -> Option<MirrorCommand> {
-    let listed = source.run(None, &ringlog_admin::acls::list(None)).await;
+    let (node, listed) = (source.node().clone(), source.run(None, &ringlog_admin::acls::list(None)).await);
     let listed = listed.map_err(|problem| findings.error("ACLs", problem.text)).ok()?;
-    if source.node().conf().authorizer.is_none() {
+    if node.conf().authorizer.is_none() {
         findings.note("ACLs", "they have no effect, because this cluster has no authorizer");
     }
-    let mut acls = ringlog_mirror::acls::convert(&listed, findings)?;
-    let removed = ringlog_cluster::acls_removed_by(&source.node().view().read(), &mirror.name, &acls);
-    if !removed.is_empty() {
-        // The topics are read after the ACLs, because the source may lose its metadata between two requests.
-        let view =
-            source.view(None, None).await.map_err(|problem| findings.error("ACLs", problem.text)).ok()?;
-        if !ringlog_mirror::acls::may_remove(
-            &source.node().view().read(),
-            &mirror.name,
-            &view,
-            removed.len(),
-            findings,
-        ) {
-            acls.extend(removed);
-        }
+    let mut listed = acls::convert(&listed, findings)?;
+    // The topics are read after the ACLs, because the source may lose its metadata between two requests.
+    let view = source.view(None, None).await.map_err(|problem| findings.error("ACLs", problem.text)).ok()?;
+    let mut groups = Vec::new();
+    if !mirror.rules.groups.is_empty() && listed.iter().any(|it| it.resource == ResourceType::Group) {
+        let found = groups::list(source, (&view, selection), Stored::new(), findings).await;
+        groups.extend(found.into_iter().map(|it| it.name));
     }
-    Some(MirrorCommand::FollowAcls { mirror: mirror.name.clone(), acls })
+    let local = LocalAcls::of(&node.view().read(), &mirror.name, planned);
+    let wanted = async |listed: &SortedSet<AclBinding>, findings: &mut Findings| {
+        let (local, listed, selection, groups) = (local.clone(), listed.clone(), selection.clone(), groups.clone());
+        let mut found = std::mem::take(findings);
+        let compare = move || (local.wanted(&listed, (&selection, &groups), &mut found), found);
+        let (wanted, found) = node.world().compute(compare).await;
+        *findings = found;
+        wanted
+    };
+    let mut acls = wanted(&listed, findings).await?;
+    let revoked: Vec<_> = local.beyond(&acls).cloned().collect();
+    if !revoked.is_empty() && !acls::may_remove(&node.view().read(), &mirror.name, &view, revoked.len(), findings) {
+        listed.extend(revoked);
+        acls = wanted(&listed, &mut Findings::default()).await?;
+    }
+    Some(MirrorCommand::FollowAcls { mirror: mirror.name.clone(), acls: Vec::from_iter(acls) })
 }

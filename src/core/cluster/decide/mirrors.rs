@@ -1,6 +1,6 @@
 //! Decides on mirrors and their topics.
 
-use super::{Decided, refuse, reversal, topics};
+use super::{Decided, refuse, reversal, shares, topics};
 use crate::mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirrorScope, MirroredPartition, MirroredTopic, Phase, SourceTopic,
     is_followed_setting,
@@ -12,7 +12,7 @@ use crate::{
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, SortedMap, SortedSet, TopicId,
 };
-use ringlog_security::acl::{AclBinding, AclFilter, PatternType, ResourceType};
+use ringlog_security::acl::AclBinding;
 use ringlog_wire::Str;
 
 /// Each mirror has tasks and connections on every shard.
@@ -218,7 +218,7 @@ fn adopt(
 /// # Errors
 /// Why the topic would be refused.
 pub fn check_new_mirrored_topic(state: &ClusterState, source: &SourceTopic) -> Result<(), CommandError> {
-    topics::create(state, new_topic(source), true).map(drop)
+    shares::check_replicas(state, &source.name, &topics::create(state, new_topic(source))?.0)
 }
 
 fn new_topic(source: &SourceTopic) -> NewTopic {
@@ -235,7 +235,8 @@ fn create_topic(state: &ClusterState, mirror: Str, source: SourceTopic, now_ms: 
                    start the brokers that are down, or unregister them.";
         return refuse(ErrorCode::BrokerNotAvailable, why);
     }
-    let (mut records, _) = topics::create(state, new_topic(&source), false)?;
+    let (mut records, _) = topics::create(state, new_topic(&source))?;
+    shares::check_replicas(state, &source.name, &records)?;
     let partitions = adopt(&mut records, &source.partitions)?;
     let entry = MirroredTopic {
         mirror,
@@ -258,7 +259,7 @@ fn follow(state: &ClusterState, mirror: &Str, local: &Topic, source: SourceTopic
     let (mut records, mut added) = (Vec::new(), Vec::new());
     if let Some(new) = source.partitions.get(local.partitions.len()..).filter(|new| !new.is_empty()) {
         let count = i32::try_from(source.partitions.len()).unwrap_or(i32::MAX);
-        (records, _) = topics::add_partitions(state, &local.name, count, None, false)?;
+        (records, _) = topics::add_partitions(state, &local.name, count, None)?;
         added = adopt(&mut records, new)?;
     }
     for ((index, entry), (epoch, _)) in (0..).zip(&local.partitions).zip(&source.partitions) {
@@ -343,36 +344,18 @@ fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), e
     Ok(records)
 }
 
-/// The ACLs that a mirror would remove here if its source had only these.
-#[must_use]
-pub fn acls_removed_by(state: &ClusterState, mirror: &str, source: &[AclBinding]) -> Vec<AclBinding> {
-    let records = state.mirror(mirror).map(|it| follow_acls(state, it, source.to_vec())).unwrap_or_default();
-    let removed = |record| if let MetadataRecord::RemoveAcl { acl } = record { Some(acl) } else { None };
-    records.into_iter().filter_map(removed).collect()
-}
-
-fn follow_acls(state: &ClusterState, mirror: &Mirror, source: Vec<AclBinding>) -> Vec<MetadataRecord> {
-    // Administrators fence the source by changing its ACLs, which must not lock out the clients that have moved here.
-    let moved = state.topics_of_mirror(&mirror.name).filter(|(_, it)| !it.phase.follows_source());
-    let moved = moved.map(|(topic, _)| &topic.name).chain(mirror.retired.iter().map(|(_, name)| name));
-    let moved: SortedSet<&str> = moved.map(Str::as_str).collect();
-    let is_settled = |acl: &AclBinding| match (moved.range(&*acl.name..).next(), acl.pattern) {
-        _ if acl.resource != ResourceType::Topic || &*acl.name == "*" => !moved.is_empty(),
-        (Some(name), PatternType::Prefixed) => name.starts_with(&*acl.name),
-        (name, _) => name == Some(&&*acl.name),
-    };
-    let source: SortedSet<AclBinding> = source.into_iter().filter(|acl| !is_settled(acl)).collect();
-    let existing: SortedSet<AclBinding> = state.acls().select(&AclFilter::default()).collect();
-    let (mut acls, gone): (Vec<_>, Vec<_>) = mirror
-        .acls
-        .iter()
-        .filter(|acl| existing.contains(acl))
-        .cloned()
-        .partition(|acl| source.contains(acl) || is_settled(acl));
-    let new: Vec<AclBinding> = source.difference(&existing).cloned().collect();
-    acls.extend(new.iter().cloned());
+/// Makes `acls` the mirror's ACLs, also those of them that exist already.
+fn follow_acls(state: &ClusterState, mirror: &Mirror, acls: Vec<AclBinding>) -> Vec<MetadataRecord> {
+    // The supervisor has decided before the last promotion, after which the source may have been fenced.
+    if state.has_mirror_ended(&mirror.name) {
+        return Vec::new();
+    }
+    let others = state.mirrors().filter(|it| it.name != mirror.name).flat_map(|it| &it.acls);
+    let needed: SortedSet<&AclBinding> = acls.iter().chain(others).collect();
+    let gone = mirror.acls.iter().filter(|acl| !needed.contains(acl) && state.acls().contains(acl));
+    let new: SortedSet<_> = acls.iter().filter(|acl| !state.acls().contains(acl)).cloned().collect();
     let mut records: Vec<_> = new.into_iter().map(|acl| MetadataRecord::Acl { acl }).collect();
-    records.extend(gone.into_iter().map(|acl| MetadataRecord::RemoveAcl { acl }));
+    records.extend(gone.map(|acl| MetadataRecord::RemoveAcl { acl: acl.clone() }));
     if acls != mirror.acls {
         records.push(MetadataRecord::Mirror(Box::new(Mirror { acls, ..mirror.clone() })));
     }

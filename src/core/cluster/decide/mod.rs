@@ -22,7 +22,7 @@ mod users;
 mod versions;
 
 pub(super) use election::imbalanced;
-pub use mirrors::{acls_removed_by, check_new_mirrored_topic, find_mirror};
+pub use mirrors::{check_new_mirrored_topic, find_mirror};
 
 use super::change::{Election, MIN_ISR, StateOverrides};
 use super::command::{Command, CommandError, CommandOutcome};

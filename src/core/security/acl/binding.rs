@@ -4,6 +4,7 @@ use super::host::AclHost;
 use super::index::AclRule;
 use super::types::{AclOperation, PatternType, Permission, ResourceType};
 use ringlog_wire::Str;
+use std::fmt;
 
 /// The name of the only resource of the type CLUSTER.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
@@ -47,6 +48,17 @@ impl AclBinding {
             ));
         }
         Ok(())
+    }
+}
+
+/// The words of `ringlog acl list`.
+impl fmt::Display for AclBinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AclBinding { name, principal, host, .. } = self;
+        let [permission, operation, resource, pattern] =
+            [self.permission.name(), self.operation.name(), self.resource.name(), self.pattern.name()]
+                .map(|it| it.to_lowercase().replace('_', "-"));
+        write!(f, "{permission} {principal} at {} to {operation} {resource} {name} ({pattern})", host.text())
     }
 }
 

@@ -252,7 +252,7 @@ fn a_topic_never_follows_its_source_again_once_the_copy_has_ended() {
 }
 
 #[test]
-fn the_acls_of_a_promoted_topic_no_longer_follow_the_source() {
+fn a_mirror_adopts_equal_acls_and_changes_none_after_its_end() {
     let acl = |(name, pattern): &(&str, _)| AclBinding {
         resource: ResourceType::Topic,
         pattern: *pattern,
@@ -270,18 +270,15 @@ fn the_acls_of_a_promoted_topic_no_longer_follow_the_source() {
         SortedSet::from_iter(state.acls().select(&AclFilter::default()).map(|it| it.name.to_string()))
     };
     let (mut state, literal) = (copying(), PatternType::Literal);
-    assert_eq!(follow(&mut state, &[("t", literal), ("u", literal)]), ["t", "u"].map(String::from).into());
+    run(&mut state, Command::CreateAcls { acls: vec![acl(&("u", literal)), acl(&("own", literal))] });
+    assert_eq!(
+        follow(&mut state, &[("t", literal), ("u", literal)]),
+        ["own", "t", "u"].map(String::from).into()
+    );
+    assert_eq!(follow(&mut state, &[("t", literal)]), ["own", "t"].map(String::from).into());
     let (topics, phase) = (vec![(ID, Phase::Copying, vec![0])], Phase::Closing { is_failover: false });
     mirror(&mut state, MirrorCommand::SetPhase { topics, phase });
-    let source = [("*", literal), ("t", PatternType::Prefixed), ("v", PatternType::Prefixed)];
-    assert_eq!(follow(&mut state, &source), ["t", "v"].map(String::from).into());
-    assert_eq!(state.mirror("m").unwrap().acls.len(), 2);
-    run(&mut state, Command::DeleteTopic { topic: ID });
-    assert_eq!(
-        follow(&mut state, &source),
-        ["t", "v"].map(String::from).into(),
-        "the topic may be made anew"
-    );
+    assert_eq!(follow(&mut state, &[("*", literal)]), ["own", "t"].map(String::from).into());
 }
 
 #[test]
