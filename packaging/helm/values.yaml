@@ -99,10 +99,11 @@ outside:
 # Only the brokers may connect to their peer port. It needs a network plugin that enforces policies.
 networkPolicy:
   enabled: true
-  # Who may connect to port 9092, as in `from` of a NetworkPolicy. The default is all pods, and [] is nobody.
-  clients: [{namespaceSelector: {}}]
+  # Who may connect to port 9092, as in `from` of a NetworkPolicy. The default is the release's namespace,
+  # [{namespaceSelector: {}}] is all pods, and [] is nobody.
+  clients: [{podSelector: {}}]
   # Who may connect to port 9644, for metrics and the console. Probes and `kubectl port-forward` need no entry.
-  operators: [{namespaceSelector: {}}]
+  operators: [{podSelector: {}}]
 
 # These need the Prometheus Operator.
 monitoring:
@@ -112,7 +113,7 @@ monitoring:
   # The labels by which your Prometheus selects both.
   labels: {}
   interval: 30s
-  # With sasl.secret: name of a Secret with `username` and `password` of a user who may describe the cluster. It needs
+  # With sasl.secret: name of a Secret with `username` and `password` of a user who may describe everything. It needs
   # tls.secret. The alternative is `admin.metrics.public: true` in `config`.
   loginSecret: ""
 
