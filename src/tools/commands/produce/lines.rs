@@ -15,27 +15,36 @@ const LINE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Reads all available lines at once, so that a file's records are sent together, while a typed line is sent
 /// immediately.
 #[derive(Debug)]
-pub(super) struct Lines<R = Stdin>(BufReader<R>);
+pub(super) struct Lines<R = Stdin> {
+    input: BufReader<R>,
+    has_begun: bool,
+}
 
 impl<R: Read> Lines<R> {
     pub(super) fn new(input: R) -> Self {
-        Lines(BufReader::with_capacity(64 * 1024, input))
+        Lines { input: BufReader::with_capacity(64 * 1024, input), has_begun: false }
     }
 
     /// Waits for a line, and returns it together with any further lines that have arrived. Empty at the end of the
     /// input.
     pub(super) fn next_group(&mut self) -> io::Result<Vec<Vec<u8>>> {
         let (mut group, mut bytes) = (Vec::new(), 0);
-        while group.is_empty() || self.0.buffer().contains(&b'\n') {
+        while group.is_empty() || self.input.buffer().contains(&b'\n') {
             let mut line = Vec::new();
-            if (&mut self.0).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
+            if (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
                 break;
             }
             if line.len() as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {
                 return Err(io::Error::other("a line is longer than 64 MiB"));
             }
-            if line.ends_with(b"\n") {
-                line.pop();
+            if line.pop_if(|last| *last == b'\n').is_some() {
+                line.pop_if(|last| *last == b'\r');
+            }
+            if !std::mem::replace(&mut self.has_begun, true) {
+                if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
+                    return Err(io::Error::other("it begins like UTF-16; save it as UTF-8"));
+                }
+                line.drain(..if line.starts_with("\u{feff}".as_bytes()) { 3 } else { 0 });
             }
             bytes += line.len();
             group.push(line);
