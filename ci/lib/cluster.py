@@ -249,6 +249,7 @@ class Cluster:
                 "process.roles": ",".join(roles),
                 "peer.listen": peers[number],
                 "admin.listen": f"{host}:{port + 20 + number}",
+                **({} if is_broker or host == "127.0.0.1" else {"peer.secret.required": "false"}),
                 "coordinator.voters": ",".join(f"{voter}@{peers[voter]}" for voter in voters),
                 "shards": 1,
                 "memory.bytes": 256 << 20,

@@ -102,7 +102,15 @@ struct Connection {
 }
 
 fn context(users: &Users, now: Duration) -> LoginContext<'_> {
-    LoginContext { users, tokens: None, delegation_tokens: None, random: [7; 32], now, wall_ms: 0 }
+    LoginContext {
+        is_barred: &|_| false,
+        users,
+        tokens: None,
+        delegation_tokens: None,
+        random: [7; 32],
+        now,
+        wall_ms: 0,
+    }
 }
 
 impl Connection {

@@ -25,6 +25,8 @@ pub struct PageLogin {
     pub tls: Option<TlsClientConfig>,
     /// The value of the header `Authorization`.
     pub authorization: Option<String>,
+    /// Without TLS, the header is sent only to this machine, because the login's mechanism never reveals its password.
+    pub is_secret: bool,
 }
 
 impl PageLogin {
@@ -57,7 +59,10 @@ pub fn get_page(broker: &str, page: &str, login: &PageLogin, timeout: Duration) 
         return Err(io::Error::other("https needs a trust store in the settings for TLS"));
     }
     let (socket, authorization) = (connect(address, timeout)?, login.authorization.as_deref());
-    let Some(tls) = &login.tls else { return request_page(socket, page, authorization) };
+    let Some(tls) = &login.tls else {
+        let may_send = !login.is_secret || socket.peer_addr()?.ip().is_loopback();
+        return request_page(socket, page, authorization.filter(|_| may_send));
+    };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = host.to_owned().try_into().map_err(io::Error::other)?;
     let session = ClientConnection::new(tls.client_config(), name).map_err(io::Error::other)?;

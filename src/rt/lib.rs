@@ -76,11 +76,14 @@ pub use mesh::RtMesh;
 pub use net::{
     ConnectionLimiter, FetchLimits, HttpClient, KeyStore, ListenError, ListenerKind, Listeners, PeerTls,
     PeerTlsSources, SocketReader, SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig,
-    TlsSources, get_https, listen_address,
+    TlsSources, get_https, http_tls, listen_address,
 };
 pub use output::{output_is_closed, print_line};
 pub use patience::finish_within;
-pub use private_file::{check_private, create_folder, read_private_file, write_private_file};
+pub use private_file::{
+    check_private, create_folder, read_password, read_private_file, read_text, restrict_new_files,
+    write_private_file,
+};
 pub use ring_access::{RingRefusal, check_ring_access};
 pub use run::run;
 pub use service_manager::{NOTIFY_SOCKET, ServiceManager};

@@ -7,6 +7,9 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+/// A longer file is probably the wrong file.
+const PASSWORD_FILE_BYTES_MAX: u64 = 4096;
+
 /// Whether only a file's owner has access to it. A file owned by root may also be group-readable, because a non-root
 /// broker couldn't read it otherwise. Kubernetes provides secrets in this way.
 fn is_private(mode: u32, owner: u32) -> bool {
@@ -51,6 +54,28 @@ pub fn read_private_file(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String>
     file.take(bytes_max + 1).read_to_end(&mut content).map_err(failed)?;
     let fits = content.len() as u64 <= bytes_max;
     if fits { Ok(content) } else { Err(format!("{}: longer than {bytes_max} bytes", path.display())) }
+}
+
+/// Reads a file that a person has written.
+///
+/// # Errors
+/// The file can't be read.
+pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
+    std::fs::read(path).map(|bytes| ringlog_conf::text::decode(&bytes).into_owned())
+}
+
+/// # Errors
+/// A message for the operator: the file isn't private, or doesn't have one password.
+pub fn read_password(path: &Path) -> Result<String, String> {
+    ringlog_conf::text::password(&read_private_file(path, PASSWORD_FILE_BYTES_MAX)?)
+        .map_err(|why| format!("{}: {why}", path.display()))
+}
+
+/// Keeps other users away from all that this process creates from now on, also through libraries.
+#[expect(unsafe_code, reason = "umask has no safe wrapper in std")]
+pub fn restrict_new_files() {
+    // SAFETY: the calls only change the mask of this process.
+    unsafe { libc::umask(libc::umask(0o077) | 0o027) };
 }
 
 /// Creates a file durably; it appears under its name only when it is complete. The file is given to the folder's owner,

@@ -294,6 +294,7 @@ impl SimNode {
             clean_epoch,
             pools,
             time,
+            audit: None,
             tables,
         })
     }

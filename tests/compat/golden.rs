@@ -232,10 +232,9 @@ fn every_client_and_every_served_api_was_recorded() {
     let clients: Vec<&str> = folders.iter().filter(|name| !is_codec(name)).copied().collect();
     assert_eq!(clients, CLIENTS);
     // Only `ringlog mirror` sends Ringlog's own APIs, and `tests/e2e/mirrors.rs` covers them.
-    for api in API_TABLE
-        .iter()
-        .filter(|api| !["AlterMirror", "DescribeMirrors", "DescribeTopicStorage"].contains(&api.name))
-    {
+    for api in API_TABLE.iter().filter(|api| {
+        !["AlterMirror", "DescribeMirrors", "DescribeTopicStorage", "ReadAuditLog"].contains(&api.name)
+    }) {
         assert!(frames.iter().any(|frame| frame.key == api.key), "no client sent {}", api.name);
     }
 }

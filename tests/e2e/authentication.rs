@@ -50,7 +50,11 @@ fn log_in(client: &mut TestClient, token: &'static str) -> ErrorCode {
     ErrorCode::from_code(response.error_code).expect("a known error")
 }
 
-fn authenticate(client: &mut TestClient, mechanism: &'static str, token: String) -> SaslAuthenticateResponse {
+pub(crate) fn authenticate(
+    client: &mut TestClient,
+    mechanism: &'static str,
+    token: String,
+) -> SaslAuthenticateResponse {
     shake_hands(client, mechanism, 1);
     let request = SaslAuthenticateRequest { auth_bytes: Bytes::from(token) };
     client.call(SASL_AUTHENTICATE, &request).expect("a response")
@@ -231,7 +235,7 @@ fn operators_log_in_by_their_certificates() {
     let get = |key_store| {
         let tls =
             TlsClientConfig::new(&TlsClientSources { trust_store: &own, key_store, verifies_host: true });
-        let login = PageLogin { tls: Some(tls.unwrap()), authorization: None };
+        let login = PageLogin { tls: Some(tls.unwrap()), ..PageLogin::default() };
         let url = format!("https://{}", broker.admin_address());
         get_page(&url, "/metrics", &login, crate::broker::WAIT_MAX).map_err(|error| error.to_string())
     };

@@ -421,6 +421,11 @@ def _(state):
     yield "all", 0, {"Name": None}
 
 
+@expensive("ReadAuditLog")
+def _(state):
+    yield "first page", 0, {"Cursor": "", "SinceMs": 0}
+
+
 @expensive("DescribeCluster")
 def _(state):
     yield "operations", 2, {"IncludeClusterAuthorizedOperations": True, "IncludeFencedBrokers": True}

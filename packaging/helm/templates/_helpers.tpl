@@ -168,10 +168,6 @@ resources:
   "min.insync.replicas" $inSync
   "transaction.state.log.min.isr" $inSync
 }}
-{{- if .Values.sasl.secret }}
-{{- /* Otherwise the console behind port-forward would act as Console:local, which no ACL allows anything. */}}
-{{- $_ := set $defaults "admin.local.clients" "none" }}
-{{- end }}
 {{- if .Values.tls.peers }}
 {{- $_ := set $defaults "peer.ssl.allowed.names" (printf "*.%s" (include "ringlog.host" .)) }}
 {{- end }}

@@ -73,6 +73,14 @@ struct KeyStores {
 }
 
 impl KeyStores {
+    fn names_host(&self, host: &str) -> bool {
+        self.content.as_ref().is_ok_and(|(key_store, _)| key_store.names_host(host))
+    }
+
+    fn is_early(&self) -> bool {
+        self.seconds_left().zip(self.validity).is_some_and(|(left, (begin, end))| left > end - begin)
+    }
+
     fn read(key_store: &KeyStoreSettings, trust_store: Option<&KeyStoreSettings>) -> Self {
         Self::with(key_store, trust_store, read(key_store, trust_store))
     }
@@ -145,6 +153,10 @@ pub(super) struct Certificates {
     listener: String,
     settings: TlsSettings,
     key_stores: KeyStores,
+    /// The advertised host, if the first certificate has named it.
+    named_host: Option<String>,
+    /// The files have a certificate that isn't valid yet.
+    is_early: bool,
 }
 
 impl Certificates {
@@ -157,7 +169,15 @@ impl Certificates {
         let checked = SubjectRules::parse(&settings.principal_rules);
         checked.map_err(|why| format!("ssl.principal.mapping.rules: {why}"))?;
         let key_stores = KeyStores::read(&settings.key_store, settings.trust_store.as_ref());
-        let certificates = Certificates { listener: listener.name.clone(), settings, key_stores };
+        let named_host =
+            listener.advertised.clone().map(|(host, _)| host).filter(|host| key_stores.names_host(host));
+        let certificates = Certificates {
+            listener: listener.name.clone(),
+            settings,
+            key_stores,
+            named_host,
+            is_early: false,
+        };
         let config = certificates.config().map_err(|why| format!("listener {}: {why}", listener.name))?;
         Ok(Some((certificates, config)))
     }
@@ -174,7 +194,24 @@ impl Certificates {
 
     /// Reads the files again. Returns the new configuration if they have changed.
     fn reload(&mut self) -> Option<Result<TlsConfig, String>> {
-        self.key_stores.reload().then(|| self.config())
+        let has_changed = self.key_stores.reload();
+        let was_early = std::mem::replace(&mut self.is_early, self.key_stores.is_early());
+        (has_changed || was_early && !self.is_early)
+            .then(|| self.config().and_then(|config| self.check_renewal().map(|()| config)))
+    }
+
+    /// Refuses a valid certificate with which clients couldn't connect.
+    fn check_renewal(&self) -> Result<(), String> {
+        match &self.named_host {
+            Some(host) if !self.key_stores.names_host(host) => {
+                Err(format!("the certificate doesn't name {host}, the advertised host"))
+            }
+            _ if self.is_early => Err("the certificate isn't valid yet, and is used when it is".to_owned()),
+            _ if self.key_stores.seconds_left().is_some_and(|left| left < 0) => {
+                Err("the certificate has ended".to_owned())
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -351,7 +388,13 @@ mod tests {
         };
         write(path, &certificate(), 0o600);
         let key_stores = KeyStores::read(&settings.key_store, None);
-        let mut certificates = Certificates { listener: "SSL".to_owned(), settings, key_stores };
+        let mut certificates = Certificates {
+            listener: "SSL".to_owned(),
+            settings,
+            key_stores,
+            named_host: None,
+            is_early: false,
+        };
         assert!(certificates.config().is_ok() && certificates.reload().is_none());
         write(path, &certificate(), 0o600);
         assert!(certificates.reload().is_some_and(|config| config.is_ok()));
@@ -360,6 +403,25 @@ mod tests {
             write(path, content, mode);
             assert!(certificates.reload().unwrap().unwrap_err().contains(why));
             assert!(certificates.reload().is_none());
+        }
+        certificates.named_host = Some("kafka.example.com".to_owned());
+        for (host, years, why) in [
+            ("other.example.com", (2020, 2999), Some("doesn't name kafka.example.com")),
+            ("kafka.example.com", (2020, 2021), Some("has ended")),
+            ("kafka.example.com", (2998, 2999), Some("isn't valid yet")),
+            ("*.example.com", (2020, 2999), None),
+        ] {
+            let (key, mut params) =
+                (KeyPair::generate().unwrap(), CertificateParams::new([host.to_owned()]).unwrap());
+            (params.not_before, params.not_after) =
+                (rcgen::date_time_ymd(years.0, 1, 1), rcgen::date_time_ymd(years.1, 1, 1));
+            write(path, &(key.serialize_pem() + &params.self_signed(&key).unwrap().pem()), 0o600);
+            let refusal = certificates.reload().unwrap().err();
+            assert!(
+                refusal.is_some() == why.is_some()
+                    && refusal.iter().zip(why).all(|(it, why)| it.contains(why)),
+                "{refusal:?}"
+            );
         }
         std::fs::remove_file(path).unwrap();
         assert!(certificates.reload().is_some_and(|config| config.is_err()));

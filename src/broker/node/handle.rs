@@ -9,6 +9,7 @@ use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{Answer, EncodedAnswer, NodeHandle, OperatorProof, OperatorRefusal, Query};
 use ringlog_rt::{RtWorld, TickTrigger};
 use ringlog_security::Principal;
+use ringlog_security::acl::Sight;
 use ringlog_shard::Shard;
 use std::net::IpAddr;
 use std::sync::OnceLock;
@@ -29,9 +30,20 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Work for the first shard that has to wait for something, and so runs as a task.
 enum Call {
-    AskOtherBrokers { query: Query, result: Sender<Vec<EncodedAnswer>> },
-    LogIn { proof: OperatorProof, address: IpAddr, result: Sender<Result<Principal, OperatorRefusal>> },
-    Relay { to: Option<NodeId>, request: OperatorRequest, result: Sender<Bytes> },
+    AskOtherBrokers {
+        query: Query,
+        result: Sender<Vec<EncodedAnswer>>,
+    },
+    LogIn {
+        proof: OperatorProof,
+        address: IpAddr,
+        result: Sender<Result<(Principal, Sight), OperatorRefusal>>,
+    },
+    Relay {
+        to: Option<NodeId>,
+        request: OperatorRequest,
+        result: Sender<Bytes>,
+    },
 }
 
 /// A queue to a shard. It is unset until the shard has started.
@@ -142,7 +154,7 @@ impl NodeHandle for Handle {
         }
     }
 
-    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<Principal, OperatorRefusal> {
+    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<(Principal, Sight), OperatorRefusal> {
         let pending = begin(&self.calls, |result| Call::LogIn { proof, address, result });
         pending.recv_timeout(CALL_TIMEOUT).unwrap_or(Err(OperatorRefusal::Unavailable))
     }

@@ -69,18 +69,26 @@ fn commands(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -> Vec<(&'static 
                 .map(|it| ("initial.coordinators", it)),
         );
     }
+    all.extend(shard.declare_users().map(|it| ("initial.users", it)));
     for user in &initial.users {
-        all.extend(ScramMechanism::ALL.map(|mechanism| ("initial.users", set_password(user, mechanism))));
+        let commands = ScramMechanism::ALL.map(|mechanism| set_password(shard, user, mechanism));
+        all.extend(commands.into_iter().flatten().map(|it| ("initial.users", it)));
     }
     all.extend(initial.topics.iter().map(|topic| ("initial.topics", shard.initial_topic(topic, id()))));
     all
 }
 
-fn set_password(user: &InitialUser, mechanism: ScramMechanism) -> Command {
-    let salt = Bytes::copy_from_slice(&random_secret());
-    let salted = mechanism.salt_password(user.password.as_bytes(), &salt, ITERATIONS_DEFAULT);
-    let credential = ScramCredential::from_salted_password(mechanism, &salted, salt, ITERATIONS_DEFAULT);
-    Command::AlterUser { name: user.name.as_str().into(), change: CredentialChange::Set(credential) }
+/// `None` if the user has this password already.
+fn set_password(shard: &Shard, user: &InitialUser, mechanism: ScramMechanism) -> Option<Command> {
+    let with_salt = |salt: Bytes| {
+        let salted = mechanism.salt_password(user.password.as_bytes(), &salt, ITERATIONS_DEFAULT);
+        ScramCredential::from_salted_password(mechanism, &salted, salt, ITERATIONS_DEFAULT)
+    };
+    if shard.credential(&user.name, mechanism).is_some_and(|it| it == with_salt(it.salt.clone())) {
+        return None;
+    }
+    let change = CredentialChange::Set(with_salt(Bytes::copy_from_slice(&random_secret())));
+    Some(Command::AlterUser { name: user.name.as_str().into(), change })
 }
 
 async fn execute(
@@ -92,7 +100,11 @@ async fn execute(
 ) -> Result<(), String> {
     let deadline = world.mono() + BROKERS_WAIT_MAX;
     loop {
-        let CommandOutcome::Refused(refusal) = shard.command(command.clone()).await else { return Ok(()) };
+        let CommandOutcome::Refused(refusal) =
+            shard.command_of(&format!("Setting:{setting}"), command.clone()).await
+        else {
+            return Ok(());
+        };
         match refusal.error {
             ErrorCode::TopicAlreadyExists => return Ok(()),
             ErrorCode::RequestTimedOut => {}

@@ -10,6 +10,7 @@
 //! | `sockets` | binds the addresses |
 //! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
 //! | `log_dirs` | which of several directories the node can use |
+//! | `audit` | the files of the audit log |
 //! | `banner` | what the node prints when it serves |
 //! | `new_users` | users that were added on the command line |
 //! | `initial` | creates the users and topics that the configuration names |
@@ -20,6 +21,7 @@
 
 mod activity;
 mod answers;
+mod audit;
 mod banner;
 mod certificates;
 mod chronicle;

@@ -112,7 +112,7 @@ impl Folder {
         for command in commands {
             let Command::AlterUser { name, .. } = &command else { continue };
             let name = name.clone();
-            match self.shard.command(command).await {
+            match self.shard.command_of("Local:data-dir", command).await {
                 CommandOutcome::Refused(refusal) => match refusal.error {
                     ErrorCode::RequestTimedOut => return Outcome::Later,
                     // Removing a user deletes the credentials of all SCRAM mechanisms, and the user may not have all of

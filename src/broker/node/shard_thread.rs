@@ -65,6 +65,7 @@ pub(crate) struct ShardContext {
     pub(crate) metrics: Registry,
     pub(crate) pools: Pools,
     pub(crate) time: ringlog_shard::SharedTime,
+    pub(crate) audit: Option<Arc<crate::audit::Audit>>,
     pub(crate) certificates: CertificateEnds,
     pub(crate) objects: Option<StoreClient>,
     /// Passes operators' queries to the shards.
@@ -83,11 +84,11 @@ pub(crate) struct ShardContext {
 /// All shards pass this barrier before any of them writes. If startup fails earlier, for lack of memory or file
 /// descriptors, the data directory is unchanged and keeps its clean-shutdown marker.
 pub(crate) struct StartBarrier {
-    pub(crate) dirs: Vec<PathBuf>,
+    dirs: Vec<PathBuf>,
     arrived: AtomicU16,
     open: AtomicBool,
     /// Shard 0 has read the metadata. From now on partitions may be written to.
-    pub(crate) started: AtomicBool,
+    started: AtomicBool,
 }
 
 /// Interval at which a waiting shard polls the barrier.
@@ -97,6 +98,14 @@ impl StartBarrier {
     pub(crate) fn new(dirs: Vec<PathBuf>) -> Self {
         let (arrived, open, started) = Default::default();
         StartBarrier { dirs, arrived, open, started }
+    }
+
+    pub(crate) fn dirs(&self) -> &[PathBuf] {
+        &self.dirs
+    }
+
+    pub(crate) fn has_started(&self) -> bool {
+        self.started.load(Ordering::Acquire)
     }
 
     /// Waits for the other shards. Returns false if the process has to stop instead.
@@ -185,7 +194,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         clean_epoch: ctx.clean_epoch,
         pools: ctx.pools.clone(),
         time: ctx.time.clone(),
-
+        audit: ctx.audit.as_ref().map(|it| it.for_shard(world)),
         objects: ctx.objects.as_ref().map(|client| Box::new(client.store(Some(world.clone()))) as _),
         tables: ctx.metrics.of(usize::from(id.0)).clone(),
     })

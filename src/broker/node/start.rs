@@ -2,6 +2,7 @@
 
 use super::sockets::{bind_clients, bind_peers};
 use super::token_keys;
+use crate::audit::Audit;
 use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
@@ -26,7 +27,6 @@ use ringlog_security::peers::PeerSecrets;
 use ringlog_shard::SharedDisk;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
 
@@ -84,6 +84,7 @@ impl Node {
             stop: rt.stop.clone(),
             rejection: OnceLock::new(),
             service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
+            audit: Audit::start(conf.node_id, &paths, conf.audit_bytes)?,
             start_barrier: StartBarrier::new(paths),
             opening: Opening::default(),
             metrics,
@@ -151,10 +152,11 @@ impl Node {
     /// A message for the operator.
     pub fn run(self) -> Result<(), String> {
         let ctx = self.ctx.clone();
-        starts::record_panics(&ctx.start_barrier.dirs[0]);
-        ctx.dir_watch.start(&ctx.start_barrier.dirs)?;
+        starts::record_panics(&ctx.start_barrier.dirs()[0]);
+        ctx.dir_watch.start(ctx.start_barrier.dirs())?;
         let shard_main = move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh);
         let ends = ringlog_rt::run(&self.rt, shard_main).map_err(|error| error.to_string())?;
+        self.ctx.audit.iter().for_each(|audit| audit.finish());
         end(&self.ctx, &self.dirs, ends)
     }
 }
@@ -164,7 +166,7 @@ fn end(ctx: &ShardContext, dirs: &NodeDirs, ends: Vec<Result<ShardEnd, String>>)
     let ends = match ends.into_iter().collect::<Result<Vec<ShardEnd>, String>>() {
         Ok(ends) => ends,
         Err(error) => {
-            if ctx.was_clean && !ctx.start_barrier.started.load(Ordering::Acquire) {
+            if ctx.was_clean && !ctx.start_barrier.has_started() {
                 // Nothing was written, so a clean directory is still clean. If the marker can't be written, the first
                 // error matters more.
                 let _ = dirs.mark_clean(ctx.clean_epoch);
@@ -237,6 +239,6 @@ fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, Stri
     let failed = |why: &str| format!("peer.secret.file = {path}: {why}");
     let bytes = read_private_file(Path::new(path), PEER_SECRET_BYTES_MAX);
     let bytes = bytes.map_err(|why| format!("peer.secret.file = {why}"))?;
-    let text = String::from_utf8(bytes).map_err(|_| failed("it isn't text"))?;
+    let text = ringlog_conf::text::decode(&bytes);
     PeerSecrets::parse(&text).map(|secrets| Some(Arc::new(secrets))).map_err(|why| failed(&why))
 }

@@ -47,7 +47,9 @@ impl KeyFile {
 }
 
 fn read(path: &str) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{path}: {error}"))
+    std::fs::read(path)
+        .map(|bytes| ringlog_conf::text::decode(&bytes).as_bytes().to_vec())
+        .map_err(|error| format!("{path}: {error}"))
 }
 
 /// Reads the keys of all listeners that accept bearer tokens. From now on, changed files are read again. If a new file

@@ -11,6 +11,7 @@ use ringlog_io::{ObjectError, ObjectErrorKind};
 use ringlog_tier::names::CLUSTER;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,7 @@ impl Place {
         let (uploads, downloads, pacer) = (Gate::new(), Gate::new(), Arc::new(Pacer::new()));
         if scheme == "file" {
             let folder = without_parents(&std::path::absolute(rest)?);
+            ringlog_rt::restrict_new_files();
             let store = Box::new(LocalFileSystem::new().with_fsync(true));
             return Ok(Place {
                 store,
@@ -99,9 +101,12 @@ impl Place {
 
     async fn write(&self, name: &str, pieces: Vec<Bytes>) -> Result<(), ObjectError> {
         if let Some(folder) = self.folder.clone() {
-            let created = tokio::task::spawn_blocking(move || create_private(&folder))
-                .await
-                .expect("nothing cancels it");
+            let part = name.split_once('/').map(|(part, _)| folder.join(part));
+            let created = tokio::task::spawn_blocking(move || {
+                create_private(&folder).map(|()| part.iter().for_each(|it| close_to_others(it)))
+            })
+            .await
+            .expect("nothing cancels it");
             created.map_err(|error| {
                 ObjectErrorKind::Unavailable.because(format!("its folder can't be created: {error}"))
             })?;
@@ -211,6 +216,16 @@ fn create_private(folder: &std::path::Path) -> std::io::Result<()> {
     create_private(parent)?;
     std::fs::DirBuilder::new().recursive(true).mode(0o750).create(folder)?;
     std::fs::File::open(parent)?.sync_all()
+}
+
+/// The place itself may be a mount point that the broker doesn't own, so each of its folders is private.
+fn close_to_others(folder: &std::path::Path) {
+    if let Some(mode) =
+        folder.metadata().ok().map(|it| it.permissions().mode()).filter(|mode| mode & 0o007 != 0)
+    {
+        // Some shared file systems have no permissions.
+        _ = std::fs::set_permissions(folder, PermissionsExt::from_mode(mode & !0o007));
+    }
 }
 
 /// `object_store` writes to `NAME#NUMBER` first, and neither lists nor deletes the files that a crash leaves.

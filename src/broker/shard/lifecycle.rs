@@ -61,7 +61,7 @@ impl Shard {
     #[must_use]
     pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
-        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, time, tables, .. } = setup;
+        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, time, audit, tables, .. } = setup;
         let mut start_watches = Vec::new();
         let open = |(index, DirSetup { files, path, disk, is_new })| {
             let (watch, files) = StartWatch::begin(&world, &node.log_dirs, index, files);
@@ -79,8 +79,19 @@ impl Shard {
         };
         let dirs: Rc<[DataDir]> = setup.dirs.into_iter().enumerate().map(open).collect();
         let (shard_id, shards, metrics) = (setup.mesh.shard_id(), setup.mesh.shards(), tables.shard);
-        let shared =
-            NodeSetup { world, conf, node, cluster_id, clean_epoch, shard_id, shards, pools, time, metrics };
+        let shared = NodeSetup {
+            world,
+            conf,
+            node,
+            cluster_id,
+            clean_epoch,
+            shard_id,
+            shards,
+            pools,
+            time,
+            audit,
+            metrics,
+        };
         let node = NodeContext::new(shared, view);
         let (mesh, profile) = (Rc::new(BufferedMesh::new(setup.mesh)), Rc::<OwnProfile>::default());
         let replicas = Replicas::new(node.clone(), new_storage(&node, &dirs));

@@ -15,6 +15,8 @@ use ringlog_peer::query::{
     PartitionUse, Query, TopicUse,
 };
 use ringlog_security::Principal;
+use ringlog_security::acl::Sight;
+use ringlog_security::sasl::{ScramCredential, ScramMechanism};
 use ringlog_shard_partitions::reports;
 use std::time::Duration;
 
@@ -97,6 +99,31 @@ impl Shard {
         outcome.expect("each command has an outcome")
     }
 
+    /// Like `command`, with a line in the audit log if the command succeeds. `author` names a part of the broker.
+    pub async fn command_of(&self, author: &str, command: Command) -> CommandOutcome {
+        let entries = ringlog_audit::of_command(&self.0.node.view().read(), &command);
+        let (outcome, author) = (self.command(command).await, ringlog_audit::Author::inside(author));
+        if !matches!(outcome, CommandOutcome::Refused(_)) {
+            self.0.node.audit(entries.into_iter().map(|it| it.by(&author).ended([])));
+        }
+        outcome
+    }
+
+    /// The command that tells the cluster which users `initial.users` names, if that has changed.
+    #[must_use]
+    pub fn declare_users(&self) -> Option<Command> {
+        let (node, view) = (&self.0.node, self.0.node.view().read());
+        let names = Vec::from_iter(node.conf().initial.users.iter().map(|it| it.name.as_str().into()));
+        let is_due = view.declared_users(node.id()) != names
+            && view.metadata_version() >= ringlog_cluster::MetadataVersion::V0_5;
+        is_due.then(|| Command::DeclareUsers { broker: node.id(), names })
+    }
+
+    #[must_use]
+    pub fn credential(&self, user: &str, mechanism: ScramMechanism) -> Option<ScramCredential> {
+        self.0.node.view().read().users().get(user)?.get(&mechanism).map(|it| (**it).clone())
+    }
+
     /// The command that creates a topic of `initial.topics`.
     #[must_use]
     pub fn initial_topic(&self, topic: &InitialTopic, id: TopicId) -> Command {
@@ -137,7 +164,11 @@ impl Shard {
     ///
     /// # Errors
     /// Why the page is refused.
-    pub async fn log_in(&self, proof: &OperatorProof, host: &str) -> Result<Principal, OperatorRefusal> {
+    pub async fn log_in(
+        &self,
+        proof: &OperatorProof,
+        host: &str,
+    ) -> Result<(Principal, Sight), OperatorRefusal> {
         self.0.requests.logins().log_in_operator(proof, host).await
     }
 

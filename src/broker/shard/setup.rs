@@ -35,6 +35,8 @@ pub struct ShardSetup {
     pub pools: Pools,
     /// The same value for all shards of a process.
     pub time: SharedTime,
+    /// `None` if the node keeps no audit log.
+    pub audit: Option<Rc<dyn ringlog_audit::AuditLog>>,
     /// The place that `remote.storage.url` names.
     pub objects: Option<Box<dyn ringlog_io::ObjectStore>>,
     pub tables: ShardTables,

@@ -50,6 +50,12 @@ pub fn shell_word(name: &str) -> Cow<'_, str> {
     if !name.is_empty() && name.chars().all(is_plain) {
         return Cow::Borrowed(name);
     }
+    // Such characters would be escaped on their way to the terminal. These quotes of POSIX take escape sequences.
+    if name.contains(is_unprintable) {
+        let byte =
+            |it: u8| if is_plain(it.into()) { char::from(it).to_string() } else { format!("\\{it:03o}") };
+        return Cow::Owned(format!("$'{}'", String::from_iter(name.bytes().map(byte))));
+    }
     Cow::Owned(format!("'{}'", name.replace('\'', r"'\''")))
 }
 

@@ -27,8 +27,9 @@ pub enum LocalClients {
 impl LocalClients {
     pub(super) const KEY: &str = "admin.local.clients";
 
-    fn of(layers: &ConfigLayers) -> Self {
+    fn of(layers: &ConfigLayers, is_secured: bool) -> Self {
         match layers.value(Self::KEY).0 {
+            "auto" if is_secured => LocalClients::None,
             "published" => LocalClients::Published,
             "none" => LocalClients::None,
             _ => LocalClients::Loopback,
@@ -37,9 +38,9 @@ impl LocalClients {
 
     /// Checks the setting against the broker's logins and ACLs.
     pub(super) fn problem(layers: &ConfigLayers, has_logins: bool, has_acls: bool) -> Option<String> {
-        let why = match Self::of(layers) {
+        let why = match Self::of(layers, has_logins) {
             LocalClients::Published if has_logins || has_acls => {
-                "strangers would use the console without a login, although the broker has users or ACLs; set loopback"
+                "strangers would use the console without a login, although the broker has users or ACLs; set auto"
             }
             LocalClients::None if !has_logins => {
                 "nobody could use the console, because no listener authenticates its clients; set loopback"
@@ -56,10 +57,10 @@ impl AdminListen {
     pub const KEY: &str = "admin.listen";
 
     /// Reads `admin.listen`. `None` if the setting is empty.
-    pub(super) fn of(layers: &ConfigLayers) -> Option<Self> {
+    pub(super) fn of(layers: &ConfigLayers, is_secured: bool) -> Option<Self> {
         let (address, source) = layers.value(Self::KEY);
         let is_default = source == ValueSource::Default;
-        let local_clients = LocalClients::of(layers);
+        let local_clients = LocalClients::of(layers, is_secured);
         (!address.is_empty()).then(|| AdminListen { address: address.to_owned(), is_default, local_clients })
     }
 }
@@ -115,7 +116,7 @@ mod tests {
     fn listen(value: Option<&str>) -> Option<(String, bool)> {
         let mut layers = ConfigLayers::default();
         value.inspect(|value| layers.set(AdminListen::KEY, value, ValueSource::Flag("--set".into())));
-        AdminListen::of(&layers).map(|listen| (listen.address, listen.is_default))
+        AdminListen::of(&layers, false).map(|listen| (listen.address, listen.is_default))
     }
 
     #[test]

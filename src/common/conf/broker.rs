@@ -186,6 +186,8 @@ pub struct BrokerConf {
     pub journal_bytes: u64,
     /// How long a busy broker's journal may keep deleted records.
     pub journal_erase_within: Duration,
+    /// The space for the audit log; 0 if there is none.
+    pub audit_bytes: u64,
     /// Whether the disk's spare time is used to sort small batches.
     pub journal_sorts_for_reads: bool,
     /// Time that an idle shard polls before it sleeps.
@@ -211,6 +213,13 @@ pub struct BrokerConf {
 }
 
 impl BrokerConf {
+    /// The replicas that this broker's memory is meant for.
+    #[must_use]
+    pub fn replicas_max(&self) -> u64 {
+        let configured = self.layers.value("memory.replicas.max").0.parse().ok().filter(|count| *count > 0);
+        configured.unwrap_or((self.memory.total_bytes as u64 / (16 << 10)).max(4096))
+    }
+
     /// Validates all settings. `memory_bytes` is the memory for caches and buffers if `memory.bytes` is 0.
     ///
     /// # Errors
@@ -236,7 +245,9 @@ impl BrokerConf {
             problems.extend(why);
             None
         });
-        problems.extend(cluster.security_problems(&layers, authorizer.is_some()));
+        let serves_strangers =
+            authorizer.is_none() && listeners.iter().any(|it| !super::address::is_loopback(&it.listen));
+        problems.extend(cluster.security_problems(&layers, serves_strangers));
         for (name, source, why) in unused_overrides(&layers) {
             problems.push(format!("{name} ({source}): would have no effect, because {why}"));
         }
@@ -268,6 +279,7 @@ impl BrokerConf {
             journal_bytes: Some(int("journal.bytes").unsigned_abs())
                 .filter(|bytes| *bytes > 0)
                 .unwrap_or(u64::MAX),
+            audit_bytes: int("audit.log.bytes").unsigned_abs(),
             journal_erase_within: Duration::from_millis(int("journal.erase.ms").unsigned_abs()),
             journal_sorts_for_reads: layers.value("journal.sort.for.reads").0 == "true",
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),
@@ -302,10 +314,14 @@ fn net_settings(
     admin_login: Option<AdminLogin>,
 ) -> NetSettings {
     let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
+    // A node without listeners can't know whether the cluster has users.
+    let has_peer_login =
+        ["peer.secret.file", "peer.ssl.keystore.location"].iter().any(|it| !layers.value(it).0.is_empty());
+    let is_secured = admin_login.is_some() || listeners.is_empty() && has_peer_login;
     NetSettings {
         listeners,
         own_network: OwnNetwork::default(),
-        admin_listen: AdminListen::of(layers),
+        admin_listen: AdminListen::of(layers, is_secured),
         admin_login,
         request_bytes_max: size("socket.request.max.bytes"),
         idle_max: Duration::from_millis(int("connections.max.idle.ms").unsigned_abs()),

@@ -177,9 +177,9 @@ impl ClusterConf {
         self.has_peers() && !needs_secret && !self.peer_tls.as_ref().is_some_and(|tls| tls.is_required)
     }
 
-    /// Lists the ways in which `peer.listen` would be less protected than the settings suggest. `has_acls` says whether
-    /// ACLs apply to clients. An attacker who connects as a node would bypass the ACLs.
-    pub(super) fn security_problems(&self, layers: &ConfigLayers, has_acls: bool) -> Vec<String> {
+    /// Lists the ways in which `peer.listen` would be less protected than the settings suggest. `serves_strangers` says
+    /// whether other machines may do everything as clients of this node.
+    pub(super) fn security_problems(&self, layers: &ConfigLayers, serves_strangers: bool) -> Vec<String> {
         let Some(listen) = &self.peer_listen else { return Vec::new() };
         let mut problems = Vec::new();
         let is_asked = |name: &str| {
@@ -197,10 +197,13 @@ impl ClusterConf {
         // `peer.ssl.required`.
         let is_unprotected =
             self.peer_secret_file.is_none() && self.peer_tls.is_none() && self.peer_secret_required;
-        if has_acls && is_unprotected && !(is_loopback(listen) && is_loopback(&self.peer_advertised)) {
+        // A controller has no clients, and Kafka's variables have named a PLAINTEXT listener for it.
+        let is_kafkas = matches!(layers.value("peer.listen").1, ValueSource::Environment(name) if name.starts_with("KAFKA_"));
+        let is_open_anyway = serves_strangers || !self.roles.broker && is_kafkas;
+        if !is_open_anyway && is_unprotected && !(is_loopback(listen) && is_loopback(&self.peer_advertised)) {
             problems.push(format!(
-                "peer.listen = {listen}: every program that can reach this address could act as a node, and so get \
-                 around logins and ACLs. Set peer.secret.file or peer.ssl.keystore.location (docs/security.md). If \
+                "peer.listen = {listen}: every program that can reach this address could act as a node, and so read \
+                 and change everything. Set peer.secret.file or peer.ssl.keystore.location (docs/security.md). If \
                  only nodes can reach the address, peer.secret.required = false leaves it open"
             ));
         }

@@ -6,6 +6,7 @@ use std::fmt;
 
 pub(super) const TOPICS_KEY: &str = "initial.topics";
 pub(super) const USERS_KEY: &str = "initial.users";
+pub(super) const LISTENERS_KEY: &str = "initial.user.listeners";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialTopic {
@@ -32,11 +33,20 @@ impl fmt::Debug for InitialUser {
 pub struct InitialState {
     pub topics: Vec<InitialTopic>,
     pub users: Vec<InitialUser>,
+    /// Pairs of a user and a listener. A user that is named here may log in nowhere else.
+    user_listeners: Vec<(String, String)>,
     /// Whether to create the internal topics, and to wait until their coordinators have loaded them.
     pub has_coordinators: bool,
 }
 
 impl InitialState {
+    /// Whether a user may log in only on other listeners.
+    #[must_use]
+    pub fn bars(&self, user: &str, listener: &str) -> bool {
+        let mut places = self.user_listeners.iter().filter(|(name, _)| name == user).peekable();
+        places.peek().is_some() && !places.any(|(_, place)| place.eq_ignore_ascii_case(listener))
+    }
+
     pub(super) fn of(layers: &ConfigLayers, has_peers: bool, problems: &mut Vec<String>) -> Self {
         let (topics, source) = layers.value(TOPICS_KEY);
         let topic = |text| {
@@ -48,7 +58,12 @@ impl InitialState {
         let (users, source) = layers.value(USERS_KEY);
         let users = read_users(users)
             .ok_or_else(|| format!("{USERS_KEY} ({source}): write each user as NAME:PASSWORD"));
+        let (places, source) = layers.value(LISTENERS_KEY);
+        let places = read_users(places)
+            .ok_or_else(|| format!("{LISTENERS_KEY} ({source}): write each entry as NAME:LISTENER"));
+        let places = places.map_err(|why| problems.push(why)).unwrap_or_default();
         InitialState {
+            user_listeners: places.into_iter().map(|it| (it.name, it.password.trim().to_owned())).collect(),
             topics: topics.map_err(|why| problems.push(why)).unwrap_or_default(),
             users: users.map_err(|why| problems.push(why)).unwrap_or_default(),
             // The first broker of a cluster would have to wait for the others.

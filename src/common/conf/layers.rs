@@ -86,6 +86,12 @@ impl ConfigLayers {
 
     /// Adds the values in TOML text. Dotted keys and nested tables are equivalent.
     pub fn add_toml(&mut self, text: &str, source: &ValueSource) {
+        // In TOML, `auto.balance` and `auto.balance.max.bytes.per.second` exclude each other unless they are quoted.
+        let quoted = |line: &str| match line.split_once('=') {
+            Some((name, value)) if key(name.trim()).is_some() => format!("\"{}\" ={value}", name.trim()),
+            _ => line.to_owned(),
+        };
+        let text = &String::from_iter(text.split_inclusive('\n').map(quoted));
         match text.parse::<toml::Table>() {
             Ok(table) => self.table("", &table, source),
             // The error's own text would quote the line, which may have a secret.
@@ -102,7 +108,10 @@ impl ConfigLayers {
             let name = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
             match value {
                 toml::Value::Table(inner) => self.table(&name, inner, source),
-                toml::Value::String(text) => self.set(&name, text, source.clone()),
+                toml::Value::String(text) => match crate::text::check(text) {
+                    Ok(text) => self.set(&name, text, source.clone()),
+                    Err(why) => self.problems.push(format!("{name} ({source}): {why}")),
+                },
                 toml::Value::Integer(_) | toml::Value::Boolean(_) => {
                     self.set(&name, &value.to_string(), source.clone())
                 }

@@ -19,6 +19,7 @@ pub struct Logger {
 
 /// All loggers but the root, sorted by name.
 pub const LOGGERS: &[Logger] = &[
+    Logger { name: "audit", targets: &["audit"] },
     Logger { name: "authorizer", targets: &["authorizer"] },
     Logger { name: "controller", targets: &["ringlog_shard_metadata"] },
     Logger { name: "coordinators", targets: &["ringlog_shard_coordinators"] },
@@ -208,7 +209,7 @@ mod tests {
         assert!(problem("").contains("error, warn, info"));
         assert!(
             problem("replica=debug")
-                .contains("unknown logger replica; the loggers are authorizer, controller")
+                .contains("unknown logger replica; the loggers are audit, authorizer, controller")
         );
     }
 

@@ -1,5 +1,6 @@
 //! Files in the format of `java.util.Properties`, in which Apache Kafka and its tools have their settings.
 
+use crate::text;
 use ringlog_base::SortedMap;
 use std::iter::Peekable;
 use std::str::Chars;
@@ -7,11 +8,9 @@ use std::str::Chars;
 /// Parses a properties file. If a key occurs several times, its last value wins.
 ///
 /// # Errors
-/// An escape sequence is invalid. The message includes the line's key, if the key is valid.
+/// A line isn't UTF-8, or an escape sequence is invalid. The message includes the line's key, if the key is valid.
 pub fn parse_properties(bytes: &[u8]) -> Result<SortedMap<String, String>, String> {
-    // Java reads these files as ISO 8859-1, in which each byte is the Unicode code point of its character.
-    let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
-    let text = text.replace("\r\n", "\n");
+    let text = text::decode(bytes).replace("\r\n", "\n");
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(is_space));
     let mut found = SortedMap::new();
     while let Some(line) = lines.next() {
@@ -23,6 +22,7 @@ pub fn parse_properties(bytes: &[u8]) -> Result<SortedMap<String, String>, Strin
             whole.pop();
             whole.push_str(lines.next().unwrap_or_default());
         }
+        text::check(&whole).map_err(|why| format!("a line {why}"))?;
         let mut rest = whole.chars().peekable();
         let is_end = |next| is_space(next) || next == '=' || next == ':';
         let key = unescape(&mut rest, is_end).ok_or("a key has an invalid escape sequence")?;
@@ -46,6 +46,10 @@ fn goes_on(line: &str) -> bool {
     line.chars().rev().take_while(|character| *character == '\\').count() % 2 == 1
 }
 
+fn hex_unit(rest: &mut Peekable<Chars>) -> Option<u16> {
+    (0..4).try_fold(0, |code, _| Some(code * 16 + rest.next()?.to_digit(16)? as u16))
+}
+
 /// Reads and unescapes text up to the first unescaped character for which `is_end` is true.
 fn unescape(rest: &mut Peekable<Chars>, is_end: impl Fn(char) -> bool) -> Option<String> {
     let mut text = String::new();
@@ -57,8 +61,12 @@ fn unescape(rest: &mut Peekable<Chars>, is_end: impl Fn(char) -> bool) -> Option
                 'r' => '\r',
                 'f' => '\x0c',
                 'u' => {
-                    let code = (0..4).try_fold(0, |code, _| Some(code * 16 + rest.next()?.to_digit(16)?))?;
-                    char::from_u32(code)?
+                    let first = hex_unit(rest)?;
+                    // A character beyond U+FFFF is written as two escape sequences.
+                    let has_second =
+                        (0xd800..0xdc00).contains(&first) && rest.next()? == '\\' && rest.next()? == 'u';
+                    let second = if has_second { Some(hex_unit(rest)?) } else { None };
+                    char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?
                 }
                 other => other,
             },

@@ -4,6 +4,10 @@ use super::dynamic::EffectiveConf;
 use super::group;
 use ringlog_base::SortedMap;
 
+/// The settings of a group that say where its dead letters go, and whether they have their records.
+pub const LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
+pub const LETTER_COPY_KEY: &str = "errors.deadletterqueue.copy.record.enable";
+
 /// Where a group begins to read a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetReset {
@@ -102,9 +106,8 @@ impl ShareSettings {
             is_ordered: text("share.order") == "key",
             has_delays: text("share.delay") == "header",
             backoff_ms: number("share.retry.backoff.ms"),
-            dead_letter_topic: Some(text("errors.deadletterqueue.topic.name").to_owned())
-                .filter(|it| !it.is_empty()),
-            copies_record: flag("errors.deadletterqueue.copy.record.enable"),
+            dead_letter_topic: Some(text(LETTER_TOPIC_KEY).to_owned()).filter(|it| !it.is_empty()),
+            copies_record: flag(LETTER_COPY_KEY),
         }
     }
 }

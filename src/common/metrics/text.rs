@@ -51,17 +51,25 @@ impl TextFormat {
     }
 }
 
+/// Says by the name and the value of a label whether the reader may see a sample.
+type LabelFilter = Box<dyn Fn(&str, &str) -> bool>;
+
 /// Builds the text of a metrics response.
-#[derive(Debug)]
 pub struct MetricsText {
     format: TextFormat,
     text: String,
+    is_shown: LabelFilter,
 }
 
 impl MetricsText {
     #[must_use]
     pub fn new(format: TextFormat) -> Self {
-        MetricsText { format, text: String::new() }
+        Self::filtered(format, |_, _| true)
+    }
+
+    /// Leaves out each sample that has a label for whose name and value `is_shown` says no.
+    pub fn filtered(format: TextFormat, is_shown: impl Fn(&str, &str) -> bool + 'static) -> Self {
+        MetricsText { format, text: String::new(), is_shown: Box::new(is_shown) }
     }
 
     /// Begins a metric, whose samples follow.
@@ -74,7 +82,7 @@ impl MetricsText {
         };
         let kind = kind.name();
         let _ = writeln!(self.text, "# HELP {described} {help}\n# TYPE {described} {kind}");
-        Samples { text: &mut self.text, name }
+        Samples { text: &mut self.text, name, is_shown: &self.is_shown }
     }
 
     /// The complete text.
@@ -91,6 +99,7 @@ impl MetricsText {
 pub struct Samples<'a> {
     text: &'a mut String,
     name: String,
+    is_shown: &'a LabelFilter,
 }
 
 impl Samples<'_> {
@@ -115,11 +124,16 @@ impl Samples<'_> {
     }
 
     fn part(&mut self, suffix: &str, labels: &[(&str, &dyn Display)], value: impl Display) {
+        let start = self.text.len();
         self.text.push_str(&self.name);
         self.text.push_str(suffix);
         for (nth, (name, value)) in labels.iter().enumerate() {
             let before = if nth == 0 { '{' } else { ',' };
-            let _ = write!(self.text, "{before}{name}=\"{}\"", escaped(&value.to_string()));
+            let value = value.to_string();
+            if !(self.is_shown)(name, &value) {
+                return self.text.truncate(start);
+            }
+            let _ = write!(self.text, "{before}{name}=\"{}\"", escaped(&value));
         }
         let end = if labels.is_empty() { "" } else { "}" };
         let _ = writeln!(self.text, "{end} {value}");

@@ -1,6 +1,7 @@
 //! Lists, adds and removes ACLs (KIP-140, KIP-290).
 
 use super::{Operation, Outcome, Recipient, api};
+use ringlog_security::acl::AclHost;
 use ringlog_security::acl::{AclOperation, PatternType, Permission, ResourceType};
 use ringlog_wire::generated::create_acls_request::AclCreation;
 use ringlog_wire::generated::delete_acls_request::DeleteAclsFilter;
@@ -31,6 +32,37 @@ pub struct Pattern {
 }
 
 impl Acl {
+    /// Trims a new ACL that a person has typed. Brokers take ACLs that match nothing, as Apache Kafka does.
+    ///
+    /// # Errors
+    /// The ACL can never match.
+    pub fn tidied(mut self) -> Result<Self, String> {
+        let (kind, user) =
+            self.principal.split_once(':').map_or(("", ""), |(kind, user)| (kind.trim(), user.trim()));
+        let Some(kind) =
+            ["User", "Console"].into_iter().find(|it| it.eq_ignore_ascii_case(kind) && !user.is_empty())
+        else {
+            return Err(format!("no client is {}; write User:NAME", self.principal));
+        };
+        self.principal = format!("{kind}:{}", user.strip_prefix("User:").unwrap_or(user).trim());
+        (self.host, self.pattern.name) = (self.host.trim().to_owned(), self.pattern.name.trim().to_owned());
+        if !AclHost::parse(self.host.as_str().into())?.can_match() {
+            return Err(format!("the host must be an IP address, a range or *, not {}", self.host));
+        }
+        let (name, is_topic) = (&self.pattern.name, self.pattern.resource_type == ResourceType::Topic.code());
+        let is_wildcard = name == "*" && self.pattern.pattern_type == PatternType::Literal.code();
+        match () {
+            () if is_wildcard => Ok(self),
+            () if name.ends_with('*') => Err(format!("{name} is no pattern; use a prefix without the *")),
+            () if is_topic
+                && name.contains(|it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it)) =>
+            {
+                Err(format!("no topic can have the name {name}"))
+            }
+            () => Ok(self),
+        }
+    }
+
     /// The principal, permission, operation, resource type, resource name, pattern type and host.
     #[must_use]
     pub fn words(&self) -> [String; 7] {

@@ -76,7 +76,7 @@ pub mod api {
     pub const ALTER_USER_SCRAM_CREDENTIALS: SupportedApi = supported(51, "AlterUserScramCredentials", 0, 0);
     pub const DESCRIBE_QUORUM: SupportedApi = supported(55, "DescribeQuorum", 0, 2);
     pub const UPDATE_FEATURES: SupportedApi = supported(57, "UpdateFeatures", 1, 2);
-    pub const DESCRIBE_CLUSTER: SupportedApi = supported(60, "DescribeCluster", 0, 1);
+    pub const DESCRIBE_CLUSTER: SupportedApi = supported(60, "DescribeCluster", 0, 2);
     pub const DESCRIBE_PRODUCERS: SupportedApi = supported(61, "DescribeProducers", 0, 0);
     pub const UNREGISTER_BROKER: SupportedApi = supported(64, "UnregisterBroker", 0, 0);
     pub const DESCRIBE_TRANSACTIONS: SupportedApi = supported(65, "DescribeTransactions", 0, 0);
@@ -101,6 +101,7 @@ pub mod api {
     pub const ALTER_MIRROR: SupportedApi = supported(21_000, "AlterMirror", 0, 0);
     pub const DESCRIBE_MIRRORS: SupportedApi = supported(21_001, "DescribeMirrors", 0, 0);
     pub const DESCRIBE_TOPIC_STORAGE: SupportedApi = supported(21_002, "DescribeTopicStorage", 0, 0);
+    pub const READ_AUDIT_LOG: SupportedApi = supported(21_003, "ReadAuditLog", 0, 0);
 }
 
 impl SupportedApi {

@@ -9,8 +9,8 @@ use ringlog_wire::generated::update_features_request::FeatureUpdateKey;
 use ringlog_wire::generated::{
     AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, ApiVersionsRequest, ApiVersionsResponse,
     DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    FindCoordinatorRequest, FindCoordinatorResponse, UnregisterBrokerRequest, UnregisterBrokerResponse,
-    UpdateFeaturesRequest, UpdateFeaturesResponse,
+    FindCoordinatorRequest, FindCoordinatorResponse, ReadAuditLogRequest, ReadAuditLogResponse,
+    UnregisterBrokerRequest, UnregisterBrokerResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 
 /// The cluster's ID, its brokers, and the operations that the user may perform on the cluster. Fenced brokers need
@@ -100,6 +100,20 @@ pub fn move_to_dir(broker: i32, path: &str, places: &[Place]) -> Operation<()> {
                     None,
                 )
             })
+        },
+    )
+}
+
+/// A page of a broker's audit log, and the cursor of the next page if there is one.
+pub fn read_audit_log(broker: i32, cursor: &str, since_ms: i64) -> Operation<(bytes::Bytes, Option<String>)> {
+    let request = ReadAuditLogRequest { cursor: cursor.into(), since_ms };
+    Operation::new(
+        api::READ_AUDIT_LOG,
+        Recipient::Broker(broker),
+        request,
+        |it: ReadAuditLogResponse, reply| {
+            reply.check("its audit log", it.error_code, it.error_message.as_ref())?;
+            Ok((it.lines, it.next.map(|next| next.to_string())))
         },
     )
 }

@@ -30,6 +30,16 @@ pub fn list() -> Operation<Vec<(Entity, Quotas)>> {
     })
 }
 
+/// Trims the names that a person has typed for a new quota. Unlike in an ACL, a user has no `User:` in front.
+#[must_use]
+pub fn tidied(entity: Entity) -> Entity {
+    let tidy = |kind: &str, name: String| match name.trim().split_once(':') {
+        Some((first, user)) if kind == "user" && first.eq_ignore_ascii_case("User") => user.trim().to_owned(),
+        _ => name.trim().to_owned(),
+    };
+    entity.into_iter().map(|(kind, name)| (kind.clone(), name.map(|name| tidy(&kind, name)))).collect()
+}
+
 /// Sets quotas of an entity. A quota without a value is removed.
 pub fn alter(entity: &Entity, changes: &[(&str, Option<f64>)], validate_only: bool) -> Operation<()> {
     let part = |(kind, name): (&String, &Option<String>)| EntityData {

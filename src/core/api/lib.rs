@@ -5,6 +5,7 @@
 
 mod access;
 mod admin;
+pub mod audit;
 #[cfg(test)]
 mod cluster_tests;
 mod context;

@@ -85,6 +85,12 @@ pub enum Plan {
     AlterMirror(Box<AlterMirrorRequest>, PlanContinuation<Box<AlterMirrorResponse>>),
     /// Ask all brokers for the progress of mirrors.
     DescribeMirrors(DescribeMirrorsRequest, PlanContinuation<Box<DescribeMirrorsResponse>>),
+    /// Read a page of this broker's audit log.
+    ReadAudit { cursor: String, since_ms: i64, then: PlanContinuation<ringlog_audit::Page> },
+    /// Record changes that the handler has made by itself.
+    Audit(Vec<ringlog_audit::Entry>, PlanContinuation<()>),
+    /// Wait until lines of the audit log are written.
+    After(ringlog_audit::Written, PlanContinuation<()>),
     /// Run a CPU-intensive job on helper threads. The connection's later requests wait until this request has resumed.
     Compute(Box<dyn Job>, PlanContinuation<RunningJob>),
     /// Read from partitions, and wait for more data if there is too little.

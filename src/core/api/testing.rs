@@ -353,6 +353,8 @@ impl Fixture {
                     self.with_context(&header, |context| then(context, job))
                 }
                 Plan::AlterMirror(_, then) => self.with_context(&header, |it| then(it, Box::default())),
+                Plan::ReadAudit { then, .. } => self.with_context(&header, |it| then(it, Ok((vec![], None)))),
+                Plan::Audit(_, then) | Plan::After(_, then) => self.with_context(&header, |it| then(it, ())),
                 Plan::DescribeMirrors(_, then) => self.with_context(&header, |it| then(it, Box::default())),
                 Plan::Shares(..) | Plan::ShareFetch(..) => self.perform_share(&header, plan),
                 Plan::Fetch(plan) => {
@@ -413,7 +415,15 @@ impl Fixture {
         let Some(session) = &mut self.sasl else { return SaslOutcome::Unexpected };
         let (users, now) = (self.cluster.users(), Duration::ZERO);
         let (tokens, delegation_tokens, random) = (None, None, [0; 32]);
-        let context = LoginContext { users, tokens, delegation_tokens, random, now, wall_ms: NOW_MS };
+        let context = LoginContext {
+            users,
+            is_barred: &|_| false,
+            tokens,
+            delegation_tokens,
+            random,
+            now,
+            wall_ms: NOW_MS,
+        };
         let mut step = session.take(message, &context);
         loop {
             step = match step {

@@ -7,6 +7,7 @@
 mod omissions;
 mod security;
 
+use crate::authors::{Author, Authored};
 use crate::*;
 use omissions::Worded;
 use ringlog_base::{ClientTls, LeaderEpoch, NodeId, SortedMap, TopicPartition};
@@ -87,6 +88,9 @@ enums! {
         53 PartitionChange { topic, partition, entry: WithOffline },
         58 DirStamps { id, stamps },
         59 Losses { partition, losses },
+        90 ReplicasMax { id, count },
+        91 Author { subject, author, amount },
+        92 DeclaredUsers { id, names },
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -136,6 +140,9 @@ enums! {
         72 ReportReplicas { broker, broker_epoch, replicas },
         77 StampDirs { broker, broker_epoch, stamps },
         78 NoteLoss { partition, loss },
+        90 LimitReplicas { broker, count },
+        91 ForUser { author, command: Single },
+        92 DeclareUsers { broker, names },
         80 Mirror(command),
         81 Tier(command),
     }
@@ -155,6 +162,11 @@ enums! {
         0 Online,
         1 Offline,
         2 Lost,
+    }
+    Authored {
+        1 Topic(id),
+        2 GroupSettings(group),
+        3 Letters(group),
     }
     ConfigTarget {
         1 Topic(id),
@@ -247,6 +259,7 @@ structs! {
     SourceTopic { name, id, replication_factor, configs, skips_deleted, partitions }
 
     Loss { epoch, end }
+    Author { user, host }
     Cut { epoch, offset }
     Reversal { at_ms, partitions }
     ReversedPartition { shared_end, cuts }
@@ -274,6 +287,17 @@ struct ErrorLast;
 struct Unclean;
 /// A partition with offline replicas.
 struct WithOffline;
+/// A command within another. It has no further one, so that no input can exhaust the stack.
+struct Single;
+
+values! {
+    Metadata;
+    Box<Command> as Single: |w, it| Metadata::put(w, &**it), |r| match r.clone().i8()? {
+        91 => Err(DecodeError::Value),
+        _ => Metadata::get(r).map(Box::new),
+    };
+}
+
 /// A broker whose only listener is `Endpoint::PLAINTEXT`. Logs of 0.3.0 have this shorter layout.
 struct OneListener;
 

@@ -214,6 +214,21 @@ pub enum Command {
         partition: TopicPartition,
         loss: crate::Loss,
     },
+    /// Note how many replicas a broker's memory is meant for.
+    LimitReplicas {
+        broker: NodeId,
+        count: u64,
+    },
+    /// Note the users that a broker's configuration names, and remove those that it no longer names.
+    DeclareUsers {
+        broker: NodeId,
+        names: Vec<Str>,
+    },
+    /// Execute the command of a user with limited rights. This needs `MetadataVersion::V0_5`, like the two above.
+    ForUser {
+        author: crate::Author,
+        command: Box<Command>,
+    },
     /// Transfer partitions from `leader` to followers that have longer logs.
     YieldLeadership {
         leader: NodeId,
@@ -378,6 +393,7 @@ impl Command {
                 | Command::RemoveFollower { .. }
                 | Command::YieldLeadership { .. }
                 | Command::ReportReplicas { .. }
+                | Command::DeclareUsers { .. }
                 | Command::ElectLeaders { unclean: true, .. }
                 | Command::BalanceLeaders
                 | Command::HandOverLeaders

@@ -1,6 +1,7 @@
 //! The cluster's metadata as a pure state machine: topics, partitions, settings, brokers and users, and the rules for
 //! changing them. It applies committed records only. Every shard keeps its own copy.
 
+mod authors;
 mod balancer;
 mod change;
 mod codec;
@@ -31,6 +32,7 @@ mod tier;
 mod topics;
 mod version;
 
+pub use authors::{Author, Authored};
 pub use balancer::{BalanceStep, Balancer, Shortage, ShortageKind};
 pub use command::{
     Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, LastRun, NewTopic,

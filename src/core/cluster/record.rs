@@ -32,6 +32,12 @@ pub enum MetadataRecord {
     DirStamps { id: NodeId, stamps: Vec<(u64, u64)> },
     /// Replaces `ClusterState::losses` of a partition.
     Losses { partition: TopicPartition, losses: Vec<crate::Loss> },
+    /// The number of replicas that a broker's memory is meant for.
+    ReplicasMax { id: NodeId, count: u64 },
+    /// Who has made something, and how much of a common limit it takes. This follows the record that makes it.
+    Author { subject: crate::Authored, author: crate::Author, amount: u64 },
+    /// Replaces `ClusterState::declared_users` of a broker.
+    DeclaredUsers { id: NodeId, names: Vec<Str> },
     /// A topic was created. The records of its partitions follow.
     Topic { id: TopicId, name: Str, configs: SortedMap<String, String> },
     /// Adds the next partition to a topic.
@@ -116,6 +122,9 @@ impl MetadataRecord {
             | MetadataRecord::RemoveBroker { .. }
             | MetadataRecord::DirStamps { .. }
             | MetadataRecord::Losses { .. }
+            | MetadataRecord::ReplicasMax { .. }
+            | MetadataRecord::Author { .. }
+            | MetadataRecord::DeclaredUsers { .. }
             | MetadataRecord::BrokerConfigs { .. }
             | MetadataRecord::NodeConfigs { .. }
             | MetadataRecord::GroupConfigs { .. }
@@ -289,7 +298,13 @@ mod tests {
 
     #[test]
     fn records_round_trip_and_every_truncation_is_refused() {
-        let records = [samples(), security_samples(), mirror_and_tier_records()].concat();
+        let author = crate::Author { user: "u".into(), host: "h".into() };
+        let of_users = vec![
+            MetadataRecord::ReplicasMax { id: NodeId(1), count: 2 },
+            MetadataRecord::DeclaredUsers { id: NodeId(1), names: vec!["u".into()] },
+            MetadataRecord::Author { subject: crate::Authored::Letters("g".into()), author, amount: 3 },
+        ];
+        let records = [samples(), security_samples(), mirror_and_tier_records(), of_users].concat();
         let hex = check(records, MetadataRecord::encode, MetadataRecord::decode);
         assert!(hex == include_str!("golden/records.hex"), "earlier builds expect other bytes than:\n{hex}");
     }

@@ -6,6 +6,7 @@ use super::names::collision_key;
 use super::record::MetadataRecord;
 use super::topics::Topics;
 use super::version::{HistoryId, MetadataVersion};
+use crate::authors::{Authored, Authors};
 use crate::{Reversal, ReversedPartition, Tier};
 use bytes::Bytes;
 use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT, REQUEST_ELEMENT_BYTES};
@@ -32,6 +33,12 @@ pub struct ClusterState {
     pub(super) dir_stamps: SortedMap<NodeId, Vec<(u64, u64)>>,
     pub(super) losses: SortedMap<TopicPartition, Vec<crate::Loss>>,
     pub(super) topics: Topics,
+    /// The number of replicas on each broker that has some, and the number that its memory is meant for.
+    replica_counts: SortedMap<NodeId, u64>,
+    replica_limits: SortedMap<NodeId, u64>,
+    pub(super) authors: Authors,
+    /// The users that each broker's configuration names.
+    pub(super) declared_users: SortedMap<NodeId, Vec<Str>>,
     naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
     pub(super) collisions: SortedMap<String, Str>,
@@ -178,6 +185,7 @@ impl ClusterState {
     }
 
     /// The most users, delegation tokens, entities with quotas, and groups with settings, for each of these kinds.
+    #[must_use]
     pub fn entries_max(&self) -> usize {
         let configured = self.broker_configs.get(METADATA_ENTRIES_KEY).and_then(|text| text.parse().ok());
         configured.unwrap_or(METADATA_ENTRIES_DEFAULT)
@@ -291,6 +299,91 @@ impl ClusterState {
         self.naming_bytes
     }
 
+    #[must_use]
+    pub fn replicas_on(&self, broker: NodeId) -> u64 {
+        self.replica_counts.get(&broker).copied().unwrap_or(0)
+    }
+
+    /// The replicas that a broker's memory is meant for, if it has said so.
+    #[must_use]
+    pub fn replicas_max(&self, broker: NodeId) -> Option<u64> {
+        self.replica_limits.get(&broker).copied()
+    }
+
+    /// The users that a broker's configuration had at its last start.
+    #[must_use]
+    pub fn declared_users(&self, broker: NodeId) -> &[Str] {
+        self.declared_users.get(&broker).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a record ends the use of a password or a key, which then must not stay in the metadata log.
+    #[must_use]
+    pub fn drops_secret(&self, record: &MetadataRecord) -> bool {
+        match record {
+            MetadataRecord::UserCredential { name, credential } => {
+                self.users.get(name).is_some_and(|it| it.contains_key(&credential.mechanism))
+            }
+            MetadataRecord::Mirror(new) => self.mirror(&new.name).is_some_and(|it| it.source != new.source),
+            _ => matches!(
+                record,
+                MetadataRecord::RemoveUserCredential { .. } | MetadataRecord::RemoveMirror { .. }
+            ),
+        }
+    }
+
+    fn count_replicas(&mut self, brokers: &[NodeId], change: i64) {
+        for id in brokers {
+            match self.replicas_on(*id).saturating_add_signed(change) {
+                0 => self.replica_counts.remove(id),
+                count => self.replica_counts.insert(*id, count),
+            };
+        }
+    }
+
+    fn change_partition(&mut self, topic: TopicId, partition: PartitionIndex, entry: &PartitionEntry) {
+        let was = std::mem::replace(self.partition_mut(topic, partition), entry.clone());
+        assert!(entry.leader_epoch >= was.leader_epoch, "a leader epoch never decreases");
+        assert!(entry.partition_epoch > was.partition_epoch, "a partition's epoch rises with each change");
+        if was.replicas != entry.replicas {
+            self.count_replicas(&was.replicas, -1);
+            self.count_replicas(&entry.replicas, 1);
+        }
+    }
+
+    fn set_group_configs(&mut self, group: &Str, configs: &SortedMap<String, String>) {
+        if self.changes_letters(group, configs) {
+            self.authors.remove(&Authored::Letters(group.clone()));
+        }
+        if configs.is_empty() {
+            self.authors.remove(&Authored::GroupSettings(group.clone()));
+            self.group_configs.remove(group);
+        } else {
+            self.group_configs.insert(group.clone(), configs.clone());
+        }
+    }
+
+    fn remove_topic(&mut self, topic: TopicId) {
+        let Topic { name, partitions, .. } =
+            self.topics.remove(topic).expect("a record names an existing topic");
+        self.naming_bytes -= (1 + partitions.len()) * REQUEST_ELEMENT_BYTES + name.len();
+        if let Some(key) = collision_key(&name) {
+            self.collisions.remove(&key);
+        }
+        let ended = self.mirrored.remove(&topic).filter(|it| !it.phase.follows_source());
+        if let Some(mirror) = ended.and_then(|it| self.mirrors.get_mut(&it.mirror)) {
+            mirror.retired.push((topic, name));
+        }
+        partitions.iter().for_each(|it| self.count_replicas(&it.replicas, -1));
+        self.authors.remove(&Authored::Topic(topic));
+        self.frozen.remove(&topic);
+        self.reversals.remove(&topic);
+        self.losses.retain(|key, _| key.topic != topic);
+        // A log may begin before its version was raised, and its replay must reach the state of its snapshots.
+        if self.version >= MetadataVersion::V0_3 {
+            self.deleted_topics.insert(topic, self.applied);
+        }
+    }
+
     /// Applies one committed record. The record comes from `decide`, so it always fits the state.
     #[expect(clippy::too_many_lines, reason = "one match arm for each record")]
     pub fn apply(&mut self, record: &MetadataRecord) {
@@ -312,6 +405,15 @@ impl ClusterState {
             MetadataRecord::RemoveBroker { id } => {
                 self.brokers.remove(id).expect("a record names a registered broker");
                 self.dir_stamps.remove(id);
+                self.replica_limits.remove(id);
+            }
+            MetadataRecord::ReplicasMax { id, count } => drop(self.replica_limits.insert(*id, *count)),
+            MetadataRecord::Author { subject, author, amount } => self.authors.set(subject, author, *amount),
+            MetadataRecord::DeclaredUsers { id, names } if names.is_empty() => {
+                drop(self.declared_users.remove(id))
+            }
+            MetadataRecord::DeclaredUsers { id, names } => {
+                drop(self.declared_users.insert(*id, names.clone()))
             }
             MetadataRecord::DirStamps { id, stamps } => drop(self.dir_stamps.insert(*id, stamps.clone())),
             MetadataRecord::Losses { partition, losses } => {
@@ -328,16 +430,11 @@ impl ClusterState {
             }
             MetadataRecord::Partition { topic, entry } => {
                 self.topic_mut(*topic).partitions.push(entry.clone());
+                self.count_replicas(&entry.replicas, 1);
                 self.naming_bytes += REQUEST_ELEMENT_BYTES;
             }
             MetadataRecord::PartitionChange { topic, partition, entry } => {
-                let now = self.partition_mut(*topic, *partition);
-                assert!(entry.leader_epoch >= now.leader_epoch, "a leader epoch never decreases");
-                assert!(
-                    entry.partition_epoch > now.partition_epoch,
-                    "a partition's epoch rises with each change"
-                );
-                *now = entry.clone();
+                self.change_partition(*topic, *partition, entry)
             }
             MetadataRecord::TopicConfigs { topic, configs } => {
                 self.topic_mut(*topic).configs = configs.clone()
@@ -346,32 +443,9 @@ impl ClusterState {
             MetadataRecord::NodeConfigs { id, configs } => {
                 self.node_configs.insert(*id, configs.clone());
             }
-            MetadataRecord::GroupConfigs { group, configs } if configs.is_empty() => {
-                self.group_configs.remove(group);
-            }
-            MetadataRecord::GroupConfigs { group, configs } => {
-                self.group_configs.insert(group.clone(), configs.clone());
-            }
+            MetadataRecord::GroupConfigs { group, configs } => self.set_group_configs(group, configs),
             MetadataRecord::ClientQuotas(change) => self.quotas.apply(change),
-            MetadataRecord::RemoveTopic { topic } => {
-                let Topic { name, partitions, .. } =
-                    self.topics.remove(*topic).expect("a record names an existing topic");
-                self.naming_bytes -= (1 + partitions.len()) * REQUEST_ELEMENT_BYTES + name.len();
-                if let Some(key) = collision_key(&name) {
-                    self.collisions.remove(&key);
-                }
-                let ended = self.mirrored.remove(topic).filter(|it| !it.phase.follows_source());
-                if let Some(mirror) = ended.and_then(|it| self.mirrors.get_mut(&it.mirror)) {
-                    mirror.retired.push((*topic, name));
-                }
-                self.frozen.remove(topic);
-                self.reversals.remove(topic);
-                self.losses.retain(|key, _| key.topic != *topic);
-                // A log may begin before its version was raised, and its replay must reach the state of its snapshots.
-                if self.version >= MetadataVersion::V0_3 {
-                    self.deleted_topics.insert(*topic, self.applied);
-                }
-            }
+            MetadataRecord::RemoveTopic { topic } => self.remove_topic(*topic),
             MetadataRecord::ProducerIds { next } => {
                 assert!(*next >= self.next_producer_id, "a producer ID is never allocated twice");
                 self.next_producer_id = *next;
@@ -461,6 +535,12 @@ impl ClusterState {
         for (group, configs) in &self.group_configs {
             records.push(MetadataRecord::GroupConfigs { group: group.clone(), configs: configs.clone() });
         }
+        records.extend(self.authors.records());
+        records.extend(
+            self.replica_limits.iter().map(|(&id, &count)| MetadataRecord::ReplicasMax { id, count }),
+        );
+        let declared = self.declared_users.clone().into_iter();
+        records.extend(declared.map(|(id, names)| MetadataRecord::DeclaredUsers { id, names }));
         for (name, credentials) in &self.users {
             let record = |credential| MetadataRecord::UserCredential { name: name.clone(), credential };
             records.extend(credentials.values().map(|credential| record(credential.as_ref().clone())));

@@ -185,6 +185,7 @@ mod tests {
         let secret = Secret::new("secret").unwrap();
         let tokens = DelegationTokens::from([token(&secret, "a")]);
         let context = LoginContext {
+            is_barred: &|_| false,
             users: &Users::new(),
             tokens: None,
             delegation_tokens: Some(IssuedTokens { secret: &secret, tokens: &tokens }),

@@ -49,19 +49,27 @@ impl fmt::Debug for PeerSecrets {
 }
 
 impl PeerSecrets {
-    /// Parses one secret per line. This node proves that it has the first secret, and accepts proofs for any of the
+    /// Parses one secret per line, without comments. This node proves that it has the first secret, and accepts proofs for any of the
     /// secrets.
     ///
     /// # Errors
     /// A description of the problem, which never includes a secret.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let key = |secret: &str| match secret.len() {
+        let is_comment = |line: &str| ["#", "// ", "; "].iter().any(|start| line.starts_with(start));
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !is_comment(line));
+        let key = |secret: &str| match ringlog_conf::text::check(secret)
+            .map_err(|why| format!("a secret {why}"))?
+            .len()
+        {
             SECRET_CHARS_MIN.. => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())),
             _ => Err(format!("a secret must have at least {SECRET_CHARS_MIN} characters")),
         };
         let keys = lines.map(key).collect::<Result<Vec<_>, _>>()?;
-        if keys.is_empty() { Err("it has no secret".to_owned()) } else { Ok(PeerSecrets(keys)) }
+        if keys.is_empty() {
+            Err("it has no secret; a line that begins with # is a comment".to_owned())
+        } else {
+            Ok(PeerSecrets(keys))
+        }
     }
 
     /// Proves that this node has the first secret.

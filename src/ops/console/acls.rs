@@ -84,7 +84,13 @@ fn meaning(acl: &Acl) -> String {
 pub(crate) fn add(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let operations = body["operations"].as_array().into_iter().flatten();
-    let creations: Vec<_> = operations.map(|operation| acl_in(body, operation)).collect::<Result<_, _>>()?;
+    let creations: Vec<_> = operations
+        .map(|operation| {
+            acl_in(body, operation)?
+                .tidied()
+                .map_err(|why| Problem::Request(format!("The ACL would match nothing: {why}.")))
+        })
+        .collect::<Result<_, _>>()?;
     let first = creations.first().ok_or_else(|| Problem::Request("Choose an operation.".to_owned()))?;
     let mut steps: Vec<String> =
         creations.iter().map(|acl| format!("Add the ACL: {}.", meaning(acl))).collect();

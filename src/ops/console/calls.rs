@@ -67,8 +67,6 @@ impl From<Failure> for Problem {
 /// The version of an API that the console uses. It can't ask each broker for its versions, but all run Ringlog.
 pub(crate) fn version(api: SupportedApi) -> i16 {
     match api {
-        // Version 2 can list fenced brokers.
-        api::DESCRIBE_CLUSTER => 2,
         // Version 5 describes a group that doesn't exist as dead, so the page of a deleted group shows no error.
         api::DESCRIBE_GROUPS => 5,
         _ => api.max,

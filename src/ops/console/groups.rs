@@ -5,16 +5,17 @@ use super::query::Query;
 use ringlog_admin::groups::{self, Group, GroupType, Member};
 use ringlog_admin::{CoordinatorType, streams};
 use ringlog_base::ErrorCode;
+use ringlog_security::acl::Sight;
 use serde_json::{Value, json};
 
 /// Lists all groups, by asking each broker for the groups that it coordinates.
-pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
+pub(crate) fn list(cluster: &Cluster<'_>, sight: &Sight) -> Result<Value, Problem> {
     let (mut groups, mut problems) = (Vec::new(), Vec::new());
     for (broker, listed) in cluster.run_each(cluster.brokers()?, groups::list)? {
         let listed = listed.map_err(|problem| {
             problems.push(format!("The groups of broker {broker} are missing. {}", problem.into_text()));
         });
-        groups.extend(listed.iter().flatten().map(|group| {
+        groups.extend(listed.iter().flatten().filter(|it| sight.has_group(&it.group_id)).map(|group| {
             json!({
                 "name": &*group.group_id, "state": &*group.group_state, "type": &*group.group_type,
                 "protocol": &*group.protocol_type, "coordinator": broker,

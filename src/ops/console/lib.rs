@@ -53,6 +53,7 @@ use calls::{Cluster, Problem};
 use ringlog_base::memory::Pool;
 use ringlog_http::Page;
 use ringlog_schemas::SchemaRegistry;
+use ringlog_security::acl::Sight;
 use ringlog_share::call::RecordAction;
 use serde_json::{Value, json};
 use space::SpaceHistory;
@@ -90,7 +91,7 @@ impl Console {
 
     /// Answers `/api/NAME`. `None` if the page doesn't exist.
     #[must_use]
-    pub fn view(&self, relay: &dyn Relay, name: &str, query: &Query) -> Option<Page> {
+    pub fn view(&self, relay: &dyn Relay, name: &str, query: &Query, sight: &Sight) -> Option<Page> {
         let cluster = Cluster(relay);
         Some(answer(match name {
             "cluster" => overview::cluster(&cluster, |broker| self.space().full_in_seconds(broker)),
@@ -100,7 +101,7 @@ impl Console {
                 let mut schemas = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
                 return Some(answer(messages::read(&cluster, query, &self.work_memory, schemas.as_mut())));
             }
-            "groups" => groups::list(&cluster),
+            "groups" => groups::list(&cluster, sight),
             "group" => groups::describe(&cluster, query),
             "queue" => queues::records(&cluster, query),
             "record-key" => {
@@ -113,8 +114,8 @@ impl Console {
             "users" => acls::users(&cluster),
             "quotas" => quotas::list(&cluster),
             "transactions" => transactions::list(&cluster),
-            "moves" => moves::list(&cluster),
-            "mirrors" => mirrors::list(&cluster),
+            "moves" => moves::list(&cluster, sight),
+            "mirrors" => mirrors::list(&cluster, sight),
             _ => return None,
         }))
     }

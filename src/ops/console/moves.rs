@@ -7,6 +7,7 @@ use ringlog_admin::moves::{self, Factor, Moving, THROTTLE_LISTS};
 use ringlog_admin::settings::{self, Resource};
 use ringlog_admin::{Place, place_text, topics};
 use ringlog_base::SortedMap;
+use ringlog_security::acl::Sight;
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use serde_json::{Value, json};
 
@@ -49,8 +50,9 @@ impl Adding {
 }
 
 /// Each move with the size of the partition, and the size of the new replica that has copied least.
-pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
-    let all = cluster.run(moves::list(TIMEOUT_MS))?;
+pub(crate) fn list(cluster: &Cluster<'_>, sight: &Sight) -> Result<Value, Problem> {
+    let mut all = cluster.run(moves::list(TIMEOUT_MS))?;
+    all.retain(|((topic, _), _)| sight.has_topic(topic));
     let listed = &all[..all.len().min(LISTED_MAX)];
     let places: Vec<Place> = listed.iter().map(|(place, _)| place.clone()).collect();
     let running = if places.is_empty() { Vec::new() } else { cluster.brokers()? };

@@ -36,9 +36,10 @@ fn entity_text(entity: &Entity) -> String {
 /// Sets `{"entity", "quotas": {NAME: NUMBER or null}}`. Null removes a quota.
 pub(crate) fn set(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
-    let entity = entity_in(body)?;
+    let (typed, all) = (entity_in(body)?, cluster.run(quotas::list())?);
+    let entity = if all.iter().any(|(other, _)| *other == typed) { typed } else { quotas::tidied(typed) };
     let who = entity_text(&entity);
-    let before = cluster.run(quotas::list())?.into_iter().find(|(other, _)| *other == entity);
+    let before = all.into_iter().find(|(other, _)| *other == entity);
     let (_, before) = before.unwrap_or_default();
     let (mut ops, mut steps) = (Vec::new(), Vec::new());
     for (key, value) in body["quotas"].as_object().into_iter().flatten() {

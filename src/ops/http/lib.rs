@@ -18,7 +18,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-pub use login::{Credentials, LoginError, Logins, ServerTls, User};
+pub use login::{Credentials, LoginError, Logins, PASSWORD_CHALLENGE, ServerTls, User};
 pub use page::{Page, PageRequest};
 pub use routes::{Audience, Route};
 pub use sender::LocalPeers;

@@ -5,6 +5,7 @@
 use super::page::Page;
 use hyper::StatusCode;
 use ringlog_base::{SortedMap, Source};
+use ringlog_security::acl::Sight;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -19,6 +20,8 @@ const LOGINS_PER_SOURCE_MAX: usize = 2;
 
 /// The delay before a wrong password or token is rejected. Kafka clients of the broker get the same delay.
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
+
+pub const PASSWORD_CHALLENGE: &str = r#"Basic realm="Ringlog", charset="UTF-8""#;
 
 /// The service's TLS configuration: its certificate, and its rule for clients' certificates.
 pub type ServerTls = Arc<tokio_rustls::rustls::ServerConfig>;
@@ -41,6 +44,9 @@ pub struct User {
     /// The principal as ACLs name it, such as `User:alice`.
     pub principal: String,
     pub address: IpAddr,
+    pub sight: Sight,
+    /// Whether the login is a password, which a browser can be made to forget.
+    pub can_sign_out: bool,
 }
 
 /// Why a login failed.
@@ -59,10 +65,10 @@ pub trait Logins: Send + Sync {
     /// The configuration for a new connection that begins with TLS. `None` if the service has no certificate.
     fn tls(&self) -> Option<ServerTls>;
 
-    /// Authenticates a client, and checks that it may use the service. This call may block.
+    /// Authenticates a client. This call may block.
     ///
     /// # Errors
-    /// Authentication or authorization failed.
+    /// Authentication failed.
     fn log_in(&self, credentials: Credentials) -> Result<User, LoginError>;
 }
 
@@ -138,7 +144,7 @@ mod tests {
             if address == IpAddr::from(STRANGER) {
                 let _ = self.0.lock().unwrap().recv();
             }
-            Ok(User { principal: String::new(), address })
+            Ok(User { principal: String::new(), address, sight: Sight::default(), can_sign_out: false })
         }
     }
 

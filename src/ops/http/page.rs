@@ -3,6 +3,7 @@
 use super::login::User;
 use hyper::StatusCode;
 use ringlog_base::escape::{printable_json, printable_lines};
+use ringlog_security::acl::Sight;
 
 /// A request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +18,14 @@ pub struct PageRequest<'a> {
     pub body: Option<&'a [u8]>,
     /// The logged-in user; `None` if the client didn't have to log in.
     pub user: Option<&'a User>,
+}
+
+impl PageRequest<'_> {
+    /// What the page may show. A client that didn't have to log in sees everything.
+    #[must_use]
+    pub fn sight(&self) -> Sight {
+        self.user.map(|it| it.sight.clone()).unwrap_or_default()
+    }
 }
 
 /// A response.

@@ -26,13 +26,30 @@ const SHARED_MAX: usize = 8;
 /// A page of up to this size is sent without a reservation. The number of connections limits that memory.
 const UNCOUNTED_PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Who may see a page.
+/// Who may see a page. Programs on this machine, if there are such, see all pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Everybody who can connect.
     Everybody,
-    /// Programs on this machine, and clients that have logged in.
+    /// Clients that have logged in. The page must show only what `PageRequest::sight` has.
+    Users,
+    /// Like `Users`, for those who may describe the cluster.
+    Monitors,
+    /// Users who may see everything. The page may have any name.
     Operators,
+}
+
+impl Audience {
+    fn refusal(self, User { principal, sight, .. }: &User) -> Option<String> {
+        let what = match self {
+            Audience::Monitors if !sight.has_cluster() => "an ACL that allows Describe on the cluster",
+            Audience::Operators if !sight.has_everything() => {
+                "Describe on the cluster and on all topics, groups and transactional IDs, because this page can name any"
+            }
+            _ => return None,
+        };
+        Some(format!("{principal} needs {what}.\n"))
+    }
 }
 
 type PageSource = Box<dyn Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync>;
@@ -117,11 +134,14 @@ impl Route {
         about: &'static str,
         source: impl Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync + 'static,
     ) -> Self {
-        Route { changes: true, ..Route::new(path, Audience::Operators, about, source) }
+        Route { changes: true, ..Route::new(path, Audience::Users, about, source) }
     }
 
     /// Returns the page for a request. `request.rest` is the whole path.
     pub(super) fn page(&self, request: &PageRequest<'_>) -> Page {
+        if let Some(refusal) = request.user.and_then(|user| self.audience.refusal(user)) {
+            return Page::text(refusal).forbidden();
+        }
         let Some((time, last)) = &self.shared else {
             let page = self.run(request);
             self.changes_made.fetch_add(u64::from(self.changes), Ordering::Relaxed);
@@ -194,7 +214,7 @@ impl Routes {
         }
         let Some(route) = route else { return Decision::Answer(not_found(path)) };
         // The page at `/` contains no data, so other web sites may link to it.
-        if route.audience == Audience::Operators
+        if route.audience != Audience::Everybody
             && (!is_operator || sender.acts_for_other_site() && path != "/" && !route.changes)
         {
             return Decision::Answer(refused());
@@ -214,9 +234,9 @@ impl Routes {
         self.0.iter().find(|route| route.matches(path)).map_or("", |route| route.path)
     }
 
-    /// Whether the page at this path is only for operators.
-    pub(super) fn is_for_operators(&self, path: &str) -> bool {
-        self.0.iter().any(|route| route.matches(path) && route.audience == Audience::Operators)
+    /// Whether the page at this path needs a login.
+    pub(super) fn needs_login(&self, path: &str) -> bool {
+        self.0.iter().any(|route| route.matches(path) && route.audience != Audience::Everybody)
     }
 
     /// Whether the route at this path modifies the cluster.
@@ -252,7 +272,7 @@ fn not_found(path: &str) -> Page {
 
 fn refused() -> Page {
     let text = "This page is only for programs on this machine, which connect to a loopback address by that address \
-        or as localhost.\n";
+        or as localhost. If the cluster has logins, a controller shows it only on admin.sock.\n";
     Page::text(text.to_owned()).with_status(StatusCode::FORBIDDEN)
 }
 
@@ -309,7 +329,12 @@ mod tests {
         assert_eq!([get(""), get("")], ["2", "3"], "it is too old");
         let route = route.shared(Duration::from_secs(3600));
         let get_as = |name: &str| {
-            let user = User { principal: name.to_owned(), address: [10, 0, 0, 1].into() };
+            let user = User {
+                principal: name.to_owned(),
+                address: [10, 0, 0, 1].into(),
+                sight: Default::default(),
+                can_sign_out: false,
+            };
             route
                 .page(&PageRequest { rest: "/lag", query: "", accept: "", body: None, user: Some(&user) })
                 .body

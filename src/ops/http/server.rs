@@ -1,6 +1,7 @@
 //! Listeners and connections. A connection serves one request, within a limited time.
 
 use super::connections::OpenConnections;
+use super::login::PASSWORD_CHALLENGE;
 use super::login::{Credentials, LOGINS_MAX, LoginError, LoginRunner, Logins, User};
 use super::page::{Page, PageRequest};
 use super::routes::{Decision, Route, Routes};
@@ -245,6 +246,11 @@ fn timed_out() -> Response<String> {
     response(page.with_status(StatusCode::SERVICE_UNAVAILABLE), "")
 }
 
+/// HTTP has no way to end a login. So this page accepts only the user `signed-out` with the password `x`, which then replaces
+/// the browser's stored password.
+const SIGN_OUT_PAGE: &str = "/sign-out";
+const SIGNED_OUT: &str = "Basic c2lnbmVkLW91dDp4";
+
 async fn respond(request: Request<Incoming>, client: Arc<Client>, service: Arc<Service>) -> Response<String> {
     let (head, body) = request.into_parts();
     // A value that isn't ASCII must not count as a missing header: requests without `Host` or `Origin` are trusted.
@@ -261,10 +267,17 @@ async fn respond(request: Request<Incoming>, client: Arc<Client>, service: Arc<S
     };
     let (path, routes) = (head.uri.path(), &service.routes);
     let permits = client.open.begin_request(tokio::task::id(), routes.route_of(path));
-    let needs_login = !sender.is_this_machine() && routes.is_for_operators(path);
+    let needs_login = !sender.is_this_machine() && routes.needs_login(path);
+    let authorization = header(AUTHORIZATION).filter(|it| *it != SIGNED_OUT);
+    if path == SIGN_OUT_PAGE {
+        return match header(AUTHORIZATION) == Some(SIGNED_OUT) {
+            true => response(Page::text("Signed out.\n".to_owned()), ""),
+            false => refusal(&LoginError::Challenge(PASSWORD_CHALLENGE)),
+        };
+    }
     let user = match service.logins.as_ref().filter(|_| needs_login) {
         None => None,
-        Some(logins) => match logins.log_in(client.credentials(&sender, header(AUTHORIZATION))).await {
+        Some(logins) => match logins.log_in(client.credentials(&sender, authorization)).await {
             Ok(user) => Some(user),
             Err(error) => return refusal(&error),
         },

@@ -16,6 +16,7 @@ use ringlog_peer::query::NodeHandle;
 use ringlog_rt::{give_way_to_shards, spawn_helper};
 use ringlog_schemas::SchemaRegistry;
 use ringlog_security::Principal;
+use ringlog_security::acl::Sight;
 use ringlog_wire::Str;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,12 +27,13 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long responses are cached. Every open console polls every few seconds, so all consoles share one response.
 const SHARED: Duration = Duration::from_secs(3);
-const SHARED_VIEWS: [(&str, &str); 5] = [
-    ("/api/findings", "findings"),
-    ("/api/cluster", "cluster"),
-    ("/api/topics", "topics"),
-    ("/api/lag", "lag"),
-    ("/api/traffic", "traffic"),
+const SHARED_VIEWS: [(&str, Audience); 6] = [
+    ("/api/findings", Audience::Operators),
+    ("/api/requests", Audience::Operators),
+    ("/api/cluster", Audience::Users),
+    ("/api/topics", Audience::Users),
+    ("/api/lag", Audience::Users),
+    ("/api/traffic", Audience::Users),
 ];
 
 /// Whether the console may be used without a login.
@@ -98,19 +100,18 @@ pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, conf: &Broke
         let _ = spawn_helper("history", move || pages.record_history());
     }
     let (views, changes) = (pages.clone(), pages);
-    let operators = Audience::Operators;
-    let shared = |(path, name): (&'static str, &'static str)| {
-        let views = views.clone();
+    let shared = |(path, audience): (&'static str, Audience)| {
+        let (views, name) = (views.clone(), path.trim_start_matches("/api/"));
         let view = move |request: &PageRequest<'_>| {
             views.unless_closed(request, |pages| pages.view(&PageRequest { rest: name, ..*request }))
         };
-        Route::new(path, operators, "", view).shared(SHARED)
+        Route::new(path, audience, "", view).shared(SHARED)
     };
     let shared = SHARED_VIEWS.into_iter().map(shared);
     let mut routes: Vec<Route> = shared.collect();
     routes.extend([
-        Route::new("/", operators, "the console, in a browser", |_| Some(index())),
-        Route::new("/console/", operators, "", |request| asset(request.rest)),
+        Route::new("/", Audience::Users, "the console, in a browser", |_| Some(index())),
+        Route::new("/console/", Audience::Users, "", |request| asset(request.rest)),
         Route::change("/api/change/", "", move |request| {
             changes.unless_closed(request, |pages| {
                 pages.console.change(
@@ -120,7 +121,7 @@ pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, conf: &Broke
                 )
             })
         }),
-        Route::new("/api/", operators, "the console's data, as JSON", move |request| {
+        Route::new("/api/", Audience::Users, "the console's data, as JSON", move |request| {
             views.unless_closed(request, |pages| pages.view(request))
         })
         .counted_in(metrics.pool(PoolKind::LargeBatches)),
@@ -160,17 +161,19 @@ impl ConsolePages {
     }
 
     /// The counters of each topic since the brokers started, and its rates if they are known.
-    fn traffic(&self) -> Value {
+    fn traffic(&self, sight: &Sight) -> Value {
         self.read_traffic();
         let all = traffic::read_all(&*self.node);
         let history = self.history();
-        let topics = all.iter().map(|(topic, [bytes_in, records, bytes_out, size, replicas])| {
-            let counts = json!({
-                "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size,
-                "counted_replicas": replicas, "rates": history.rates(topic),
-            });
-            (topic.clone(), counts)
-        });
+        let topics = all.iter().filter(|(topic, _)| sight.has_topic(topic)).map(
+            |(topic, [bytes_in, records, bytes_out, size, replicas])| {
+                let counts = json!({
+                    "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size,
+                    "counted_replicas": replicas, "rates": history.rates(topic),
+                });
+                (topic.clone(), counts)
+            },
+        );
         json!({ "topics": topics.collect::<serde_json::Map<_, _>>(), "measured": history.has_rates() })
     }
 
@@ -184,18 +187,29 @@ impl ConsolePages {
     }
 
     fn view(&self, request: &PageRequest<'_>) -> Option<Page> {
-        let query = Query::parse(request.query);
+        let (query, sight) = (Query::parse(request.query), &request.sight());
         let value = match request.rest {
+            "me" => json!({
+                "user": request.user.map(|it| &it.principal), "sees_everything": sight.has_everything(),
+                "sees_cluster": sight.has_cluster(), "can_sign_out": request.user.is_some_and(|it| it.can_sign_out),
+            }),
             "findings" => {
                 let report = findings::report(&*self.node);
                 json!({ "findings": report.findings, "disks": report.disks })
             }
-            "traffic" => self.traffic(),
+            "traffic" => self.traffic(sight),
+            "history"
+                if !query.get("topic").map_or_else(|| sight.has_cluster(), |it| sight.has_topic(it)) =>
+            {
+                json!({ "points": [] })
+            }
             "history" => self.history().points(self.begun.elapsed(), query.get("topic")),
-            "lag" => lag(&*self.node, query.get("group")),
-            "rebalances" => rebalances(&*self.node, query.get("group")?),
+            "lag" => lag(&*self.node, query.get("group"), sight),
+            "rebalances" => rebalances(&*self.node, query.get("group")?, sight),
             "requests" => requests(&*self.node, &self.metrics),
-            name => return self.console.view(&UserRelay::new(&*self.node, request.user), name, &query),
+            name => {
+                return self.console.view(&UserRelay::new(&*self.node, request.user), name, &query, sight);
+            }
         };
         Some(Page::json(format!("{value}\n")))
     }
@@ -231,10 +245,11 @@ impl Relay for UserRelay<'_> {
 }
 
 /// The lag of each partition of a group, or the lag of all groups.
-fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
+fn lag(node: &dyn NodeHandle, group: Option<&str>, sight: &Sight) -> Value {
     if let Some(group) = group {
         // A group whose coordinator is loading, or has no leader, looks like a group without offsets.
-        let lag = of_group(node, group).unwrap_or_else(|| GroupLag { is_cut: true, ..GroupLag::default() });
+        let lag = of_group(node, group).and_then(|it| it.within(group, sight));
+        let lag = lag.unwrap_or_else(|| GroupLag { is_cut: true, ..GroupLag::default() });
         let unknown = lag.unknown.iter().map(|(it, gap)| {
             json!({
                 "topic": &*it.topic, "partition": it.partition, "committed": (it.offset >= 0).then_some(it.offset),
@@ -247,8 +262,10 @@ fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
         return all;
     }
     let Lags { groups, is_partial } = query_lag(node, LagScope::Cluster);
-    let groups: serde_json::Map<_, _> =
-        groups.into_iter().map(|(name, lag)| (name, group_lag(&lag))).collect();
+    let groups: serde_json::Map<_, _> = groups
+        .into_iter()
+        .filter_map(|(name, lag)| Some((name.clone(), group_lag(&lag.within(&name, sight)?))))
+        .collect();
     json!({ "groups": groups, "partial": is_partial })
 }
 
@@ -273,8 +290,8 @@ fn partition_lag(lag: &PartitionLag) -> Value {
 }
 
 /// The last rebalances of a group, each as lines of text.
-fn rebalances(node: &dyn NodeHandle, group: &str) -> Value {
-    let text = rebalances::page(node, group).unwrap_or_default();
+fn rebalances(node: &dyn NodeHandle, group: &str, sight: &Sight) -> Value {
+    let text = rebalances::page(node, group, sight).unwrap_or_default();
     let blocks = text.split("\n\n").map(|block| block.lines().collect::<Vec<_>>());
     json!({ "rebalances": blocks.filter(|lines| !lines.is_empty()).collect::<Vec<_>>() })
 }
@@ -327,22 +344,30 @@ mod tests {
         assert_eq!(access(&[both, lets_in_all]), ConsoleAccess::Open, "clients need no password");
         let voters = ("coordinator.voters", "3@c:3,1@a:1,2@b:2");
         let (coordinator, id) = (("process.roles", "coordinator"), ("node.id", "2"));
-        let cluster = [voters, id, ("cluster.id", "AAAAAAAAAAAAAAAAAAAAAA"), ("peer.listen", "b:2")];
+        let cluster = [
+            voters,
+            id,
+            ("cluster.id", "AAAAAAAAAAAAAAAAAAAAAA"),
+            ("peer.listen", "b:2"),
+            ("peer.secret.file", "s"),
+        ];
         assert_eq!(access(&[&cluster[..], &[coordinator]].concat()), ConsoleAccess::NoBroker);
     }
 
     #[test]
     fn without_shards_there_is_an_answer_all_the_same() {
         assert!(traffic::read_all(&STARTING).is_empty());
-        assert_eq!(lag(&STARTING, None), json!({ "groups": {}, "partial": true }));
-        let group = lag(&STARTING, Some("g"));
+        assert_eq!(lag(&STARTING, None, &Sight::default()), json!({ "groups": {}, "partial": true }));
+        let group = lag(&STARTING, Some("g"), &Sight::default());
         assert_eq!((&group["partitions"], &group["at_least"]), (&json!([]), &json!(true)));
-        assert_eq!(rebalances(&STARTING, "g"), json!({ "rebalances": [] }));
+        assert_eq!(rebalances(&STARTING, "g", &Sight::default()), json!({ "rebalances": [] }));
         let (console, relay) = (Console::new(Pool::unlimited(), None), &UserRelay::new(&STARTING, None));
-        let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");
+        let page = console
+            .view(relay, "cluster", &Query::default(), &Sight::default())
+            .expect("a page that says what is wrong");
         assert!(page.body().contains("doesn't answer"), "{}", page.body());
         assert!(
-            console.view(relay, "x", &Query::default()).is_none()
+            console.view(relay, "x", &Query::default(), &Sight::default()).is_none()
                 && console.change(relay, "x", b"{}").is_none()
         );
     }

@@ -13,8 +13,15 @@ pub(crate) fn live() -> Page {
 }
 
 /// Whether this node does its whole part: the others reach it, and all its replicas are in sync.
-pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
-    let missing = missing(&node.ask(&Query::Conditions));
+pub(crate) fn ready(node: &dyn NodeHandle, shows_names: bool) -> Page {
+    let mut missing = missing(&node.ask(&Query::Conditions));
+    // The names of partitions follow a colon.
+    for it in missing
+        .iter_mut()
+        .filter(|it| !shows_names && (it["reason"] == "leaderless" || it["reason"] == "catching_up"))
+    {
+        it["text"] = it["text"].as_str().and_then(|text| text.split(": ").next()).into();
+    }
     let is_ready = missing.is_empty();
     let page = Page::json(format!("{}\n", json!({ "ready": is_ready, "missing": missing })));
     if is_ready { page } else { page.unavailable() }
@@ -86,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_shards_do_not_answer_is_not_ready() {
-        let page = ready(&STARTING);
+        let page = ready(&STARTING, true);
         assert_ne!(page, Page::json(page.body().to_owned()), "the status is 503");
         assert!(
             page.body().contains("\"ready\":false") && page.body().contains("starting"),

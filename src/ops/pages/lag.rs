@@ -15,6 +15,7 @@ use ringlog_metrics::families::{
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_metrics::{MetricsText, Sum};
 use ringlog_peer::query::{Answer, ConsumerLag, NodeHandle, Query, ReadPosition, SLICE};
+use ringlog_security::acl::Sight;
 use std::fmt::{Display, Write};
 use std::time::{Duration, Instant};
 
@@ -100,6 +101,14 @@ pub(crate) struct GroupLag {
 }
 
 impl GroupLag {
+    /// The part that a user may see, if the user may see the group.
+    pub(crate) fn within(mut self, group: &str, sight: &Sight) -> Option<Self> {
+        self.known.retain(|it| sight.has_topic(&it.topic));
+        self.shared.retain(|it| sight.has_topic(&it.topic));
+        self.unknown.retain(|(it, _)| sight.has_topic(&it.topic));
+        sight.has_group(group).then_some(self)
+    }
+
     pub(crate) fn records(&self) -> Sum {
         let shared = self.shared.iter().map(|it| it.progress.lag.cast_signed());
         let gap = (self.is_cut || !self.unknown.is_empty()).then_some(None);
@@ -278,8 +287,8 @@ fn keep_latest(lags: &mut [Option<ConsumerLag>], answers: Vec<Answer>) {
 }
 
 /// Returns the page about a group. `None` if the group reads nothing.
-pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
-    let lag = of_group(node, group)?;
+pub(crate) fn page(node: &dyn NodeHandle, group: &str, sight: &Sight) -> Option<String> {
+    let lag = of_group(node, group)?.within(group, sight)?;
     let mut out = shares::table(&lag.shared).unwrap_or_else(|| table(&lag.known));
     let drained =
         lag.known.iter().map(PartitionLag::drain_seconds).try_fold(0.0f64, |most, one| Some(most.max(one?)));
@@ -477,7 +486,9 @@ mod tests {
             assert_eq!((groups[name].records(), groups[name].keeps_up()), (Sum::UNKNOWN, false), "{name}");
         }
         assert!(
-            page(&node, "unread").unwrap().contains("the lag is unknown\nt-1: the group has never committed")
+            page(&node, "unread", &Sight::default())
+                .unwrap()
+                .contains("the lag is unknown\nt-1: the group has never committed")
         );
         let mut text = MetricsText::new(ringlog_metrics::TextFormat::Prometheus);
         write_metrics(&node, &mut text);
@@ -506,7 +517,7 @@ mod tests {
 
     #[test]
     fn a_reader_cannot_forge_a_line() {
-        let text = page(&NODE, "my group").unwrap();
+        let text = page(&NODE, "my group", &Sight::default()).unwrap();
         assert!(text.contains(r"consumer\n1"), "{text}");
     }
 }

@@ -31,7 +31,7 @@ impl ListenerLogins {
     /// Returns the error that tells a client without valid credentials how to log in.
     fn demand(&self, accepts_password: bool) -> LoginError {
         if accepts_password {
-            LoginError::Challenge(r#"Basic realm="Ringlog", charset="UTF-8""#)
+            LoginError::Challenge(ringlog_http::PASSWORD_CHALLENGE)
         } else if self.settings.accepts_tokens {
             LoginError::Challenge(r#"Bearer realm="Ringlog""#)
         } else if self.has_sasl {
@@ -63,16 +63,16 @@ impl Logins for ListenerLogins {
             self.settings.accepts_passwords || is_local && self.settings.accepts_local_passwords;
         let is_token = |header: &String| header.get(..7).is_some_and(|it| it.eq_ignore_ascii_case("Bearer "));
         let authorization = authorization.filter(|header| accepts_password || is_token(header));
+        let can_sign_out = self.has_sasl && !authorization.as_ref().is_some_and(is_token);
         let proof = match self.has_sasl {
             true => authorization.map(OperatorProof::Header),
             false => certificate.map(OperatorProof::Certificate),
         };
         match self.node.log_in(proof.ok_or_else(|| self.demand(accepts_password))?, address) {
-            Ok(principal) => Ok(User { principal: principal.to_string(), address }),
-            Err(OperatorRefusal::Unknown(_)) => Err(self.demand(accepts_password)),
-            Err(OperatorRefusal::Denied(user)) => {
-                Err(forbidden(&format!("{user} needs an ACL that allows Describe on the cluster.")))
+            Ok((principal, sight)) => {
+                Ok(User { principal: principal.to_string(), address, sight, can_sign_out })
             }
+            Err(OperatorRefusal::Unknown(_)) => Err(self.demand(accepts_password)),
             Err(OperatorRefusal::Unavailable) => Err(LoginError::Unavailable),
         }
     }

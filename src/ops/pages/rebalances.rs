@@ -3,13 +3,18 @@
 use ringlog_base::escape::printable;
 use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause};
 use ringlog_peer::query::{Answer, NodeHandle, Query};
+use ringlog_security::acl::Sight;
 use std::fmt::Write;
 
 /// The last rebalances of a group, wherever its coordinator is. `None` if no broker that answers has the group.
-pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
+pub(crate) fn page(node: &dyn NodeHandle, group: &str, sight: &Sight) -> Option<String> {
+    sight.has_group(group).then_some(())?;
     let query = Query::Rebalances { group: group.into() };
     let text = |answer| match answer {
-        Answer::Rebalances { now_ms, list } => Some(format_rebalances(now_ms, &list)),
+        Answer::Rebalances { now_ms, mut list } => {
+            list.iter_mut().for_each(|it| it.moves.retain(|it| sight.has_topic(&it.partition.0)));
+            Some(format_rebalances(now_ms, &list))
+        }
         _ => None,
     };
     let here = node.ask(&query).into_iter().find_map(text);
@@ -105,7 +110,10 @@ mod tests {
                         because m-1 (client app\\n at /10.0.0.1, instance i) left\n    and 2 more causes\n  \
                         1 partitions moved; 1 had no reader for up to 50 ms\n    orders-2: m-1 -> m-2\\n\n\n";
         assert_eq!(text, expected);
-        assert_eq!(page(&FakeNode { shard: |_, _| Answer::Nothing, ..STARTING }, "g"), None);
+        assert_eq!(
+            page(&FakeNode { shard: |_, _| Answer::Nothing, ..STARTING }, "g", &Sight::default()),
+            None
+        );
         assert!(format_rebalances(0, &[]).starts_with("no rebalance"));
     }
 }

@@ -2,22 +2,33 @@
 
 use super::usage::Usage;
 use super::{findings, lag};
+use ringlog_http::User;
 use ringlog_metrics::families::BUILD_INFO;
 use ringlog_metrics::{MetricsText, ProcessFiles, Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
 use std::fs;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// The state that `/metrics` keeps between two Prometheus scrapes.
 #[derive(Default)]
 pub(crate) struct Scrape {
     usage: Mutex<Usage>,
+    warning: OnceLock<()>,
 }
 
 impl Scrape {
-    /// Formats all metrics as text.
-    pub(crate) fn text(&self, node: &dyn NodeHandle, metrics: &Registry, format: TextFormat) -> String {
-        let mut text = MetricsText::new(format);
+    /// Formats the metrics that a user may see.
+    pub(crate) fn text(
+        &self,
+        node: &dyn NodeHandle,
+        metrics: &Registry,
+        format: TextFormat,
+        user: Option<&User>,
+    ) -> String {
+        let mut text = match user.filter(|it| !it.sight.has_everything()) {
+            Some(user) => self.text_for(user, format),
+            None => MetricsText::new(format),
+        };
         text.family(BUILD_INFO).sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
         write_process(&mut text);
         metrics.write(&mut text);
@@ -28,6 +39,21 @@ impl Scrape {
         lag::write_metrics(node, &mut text);
         findings::write_metrics(node, &mut text);
         text.finish()
+    }
+
+    fn text_for(&self, User { principal, sight, .. }: &User, format: TextFormat) -> MetricsText {
+        // An alert on a series that is missing never fires.
+        self.warning.get_or_init(|| {
+            tracing::warn!(
+                "{principal} reads metrics, and gets those of a topic or group only with Describe on it"
+            );
+        });
+        let sight = sight.clone();
+        MetricsText::filtered(format, move |label, value| match label {
+            "topic" => sight.has_topic(value),
+            "group" => sight.has_group(value),
+            _ => true,
+        })
     }
 }
 

@@ -110,35 +110,40 @@ fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> 
 }
 
 fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
-    use Audience::{Everybody, Operators};
+    use Audience::{Everybody, Monitors, Operators, Users};
     let route = |path, audience, about, page: fn(&Pages, &PageRequest<'_>) -> Option<Page>| {
         let pages = pages.clone();
         Route::new(path, audience, about, move |request| page(&pages, request))
     };
-    let audience = |is_public| if is_public { Everybody } else { Operators };
-    let of_metrics = audience(net.admin_login.is_none_or(|login| login.metrics_are_public));
+    let of_metrics =
+        if net.admin_login.is_none_or(|login| login.metrics_are_public) { Everybody } else { Monitors };
     // A node without client listeners can't know whether the brokers require a login, so it restricts `/activity` to
     // operators.
-    let of_activity = audience(net.admin_login.is_none() && !net.listeners.is_empty());
+    let is_open = net.admin_login.is_none() && !net.listeners.is_empty();
+    let (of_activity, of_identity) = if is_open { (Everybody, Everybody) } else { (Operators, Users) };
     vec![
         route("/health/live", Everybody, "whether the process runs", |_, _| Some(health::live())),
-        route("/health/ready", Everybody, "whether the broker is ready, or what is missing", |pages, _| {
-            Some(health::ready(&*pages.node))
+        Route::new("/health/ready", Everybody, "whether the broker is ready, or what is missing", {
+            let pages = pages.clone();
+            move |_| Some(health::ready(&*pages.node, is_open))
         }),
         Route::new("/health/safe-to-stop", Everybody, "whether this node may stop now", {
             let pages = pages.clone();
-            move |_| Some(health::safe_to_stop(&*pages.node, of_activity == Everybody))
+            move |_| Some(health::safe_to_stop(&*pages.node, is_open))
         })
         .shared(ACTIVITY_SHARED),
         route("/metrics", of_metrics, "metrics for Prometheus", |pages, request| {
             let format = TextFormat::for_client(request.accept);
-            Some(Page::new(format.media_type(), pages.scrape.text(&*pages.node, &pages.metrics, format)))
+            Some(Page::new(
+                format.media_type(),
+                pages.scrape.text(&*pages.node, &pages.metrics, format, request.user),
+            ))
         }),
         route(ACTIVITY_PAGE, of_activity, "who uses the cluster, as JSON", |pages, _| {
             Some(activity::page(&*pages.node))
         })
         .shared(ACTIVITY_SHARED),
-        route("/identity", of_activity, "the IDs of the cluster and of this node", |pages, _| {
+        route("/identity", of_identity, "the IDs of the cluster and of this node", |pages, _| {
             Some(Page::json(format!(
                 "{}\n",
                 json!({ "cluster": pages.identity.0, "node": pages.identity.1 })
@@ -160,11 +165,11 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
         route("/slow", Operators, "where requests spend their time", |pages, _| {
             Some(Page::text(slow::page(&*pages.node, &pages.metrics)))
         }),
-        route(LAG_PAGE, Operators, "the lag of a group, whose name follows", |pages, request| {
-            lag::page(&*pages.node, &group_in(request.rest)?).map(Page::text)
+        route(LAG_PAGE, Users, "the lag of a group, whose name follows", |pages, request| {
+            lag::page(&*pages.node, &group_in(request.rest)?, &request.sight()).map(Page::text)
         }),
-        route(REBALANCES_PAGE, Operators, "the last rebalances of a group", |pages, request| {
-            rebalances::page(&*pages.node, &group_in(request.rest)?).map(Page::text)
+        route(REBALANCES_PAGE, Users, "the last rebalances of a group", |pages, request| {
+            rebalances::page(&*pages.node, &group_in(request.rest)?, &request.sight()).map(Page::text)
         }),
     ]
 }

@@ -5,6 +5,7 @@ use ringlog_base::{NodeId, ShardId};
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{Answer, NodeHandle, OperatorProof, OperatorRefusal, Query};
 use ringlog_security::Principal;
+use ringlog_security::acl::Sight;
 
 /// A node with two shards.
 pub(crate) struct FakeNode {
@@ -25,7 +26,7 @@ impl NodeHandle for FakeNode {
         (self.others)(query)
     }
 
-    fn log_in(&self, _: OperatorProof, _: std::net::IpAddr) -> Result<Principal, OperatorRefusal> {
+    fn log_in(&self, _: OperatorProof, _: std::net::IpAddr) -> Result<(Principal, Sight), OperatorRefusal> {
         Err(OperatorRefusal::Unavailable)
     }
 

@@ -1,11 +1,10 @@
 //! Fetches documents from external servers. The calls block, so only helper threads and commands may make them
 //! (`docs/adr/0017-tls.md`).
 
-use super::tls::conf::provider;
+use super::tls::client_conf::TlsClientConfig;
 use super::tls::key_stores::KeyStore;
-use super::tls::trust::may_vouch_for;
+use std::io::Read;
 use std::time::Duration;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 /// Limits on the time and memory that one fetch may take.
 #[derive(Clone, Copy, Debug)]
@@ -16,10 +15,10 @@ pub struct FetchLimits {
 }
 
 /// A client for one server, which keeps its connection between requests. Redirects aren't followed, because they could
-/// lead anywhere.
+/// lead anywhere. The variables for proxies mean what they mean to curl.
 pub struct HttpClient {
-    agent: ureq::Agent,
-    bytes_max: u64,
+    client: reqwest::blocking::Client,
+    limits: FetchLimits,
 }
 
 impl HttpClient {
@@ -29,27 +28,11 @@ impl HttpClient {
     /// # Errors
     /// The URL or the trust store is invalid.
     pub fn new(url: &str, trust_store: Option<&KeyStore>, limits: FetchLimits) -> Result<Self, String> {
-        let uri: ureq::http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
-        let is_https = uri.scheme_str() == Some("https");
-        // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake
-        // reports the error.
-        let mut authorities =
-            if is_https { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
-        if let Some(trust_store) = trust_store {
-            let host = uri.host().unwrap_or_default();
-            authorities.extend(trust_store.trusted()?.into_iter().filter(|entry| may_vouch_for(entry, host)));
-        }
-        let authorities: Vec<_> =
-            authorities.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-        let tls = TlsConfig::builder()
-            .root_certs(RootCerts::new_with_certs(&authorities))
-            .unversioned_rustls_crypto_provider(provider());
-        let config = ureq::Agent::config_builder()
-            .tls_config(tls.build())
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .timeout_global(Some(limits.time_max));
-        Ok(HttpClient { agent: config.build().new_agent(), bytes_max: limits.bytes_max })
+        let client = reqwest::blocking::Client::builder()
+            .tls_backend_preconfigured(http_tls(true, trust_store)?)
+            .redirect(reqwest::redirect::Policy::none())
+            .build();
+        Ok(HttpClient { client: client.map_err(|error| format!("{url}: {}", causes(&error)))?, limits })
     }
 
     /// Returns the status and the body of the response. The body is `None` if it exceeds the limit. `authorization` is
@@ -58,17 +41,35 @@ impl HttpClient {
     /// # Errors
     /// A message that says why no complete response has arrived.
     pub fn get(&self, url: &str, authorization: Option<&str>) -> Result<(u16, Option<Vec<u8>>), String> {
-        let mut request = self.agent.get(url);
+        let FetchLimits { bytes_max, time_max } = self.limits;
+        let (mut request, mut body) = (self.client.get(url).timeout(time_max), Vec::new());
         if let Some(value) = authorization {
             request = request.header("authorization", value);
         }
-        let mut response = request.call().map_err(|error| error.to_string())?;
-        let body = match response.body_mut().with_config().limit(self.bytes_max).read_to_vec() {
-            Err(ureq::Error::BodyExceedsLimit(_)) => None,
-            body => Some(body.map_err(|error| error.to_string())?),
-        };
-        Ok((response.status().as_u16(), body))
+        let response = request.send().map_err(|error| causes(&error.without_url()))?;
+        let status = response.status().as_u16();
+        response.take(bytes_max + 1).read_to_end(&mut body).map_err(|error| causes(&error))?;
+        Ok((status, (body.len() as u64 <= bytes_max).then_some(body)))
     }
+}
+
+/// The rule of all outgoing HTTPS. It trusts the machine's authorities and a trust store, as Kafka's connections trust theirs.
+///
+/// # Errors
+/// The trust store is invalid.
+pub fn http_tls(
+    trusts_machine: bool,
+    trust_store: Option<&KeyStore>,
+) -> Result<rustls::ClientConfig, String> {
+    let mut trusted =
+        if trusts_machine { KeyStore::of_machine().trusted().unwrap_or_default() } else { Vec::new() };
+    trusted.extend(trust_store.map(KeyStore::trusted).transpose()?.into_iter().flatten());
+    TlsClientConfig::trusting(trusted).map(|it| (*it.client_config()).clone())
+}
+
+/// An error's own text only says that a request has failed.
+fn causes(error: &dyn std::error::Error) -> String {
+    std::iter::successors(Some(error), |it| it.source()).last().unwrap_or(error).to_string()
 }
 
 /// Fetches a document with an `HttpClient` of its own, and only over HTTPS.
@@ -104,12 +105,6 @@ mod tests {
             CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
         let bytes = format!("{}{}", key.serialize_pem(), certificate.pem()).into_bytes();
         KeyStore::from_bytes("server.pem", bytes)
-    }
-
-    #[test]
-    fn a_certificate_that_is_no_ca_vouches_only_for_its_own_names() {
-        let entry = certificate().trusted().unwrap().remove(0);
-        assert_eq!(["localhost", "login.example"].map(|host| may_vouch_for(&entry, host)), [true, false]);
     }
 
     /// Fetches from a test server that sends the given response. If the response is empty, the server sends nothing.
@@ -169,7 +164,7 @@ mod tests {
             assert!(found.as_ref().is_err_and(|error| error.contains(why)), "{response}: {found:?}");
         }
         let impatient = FetchLimits { time_max: Duration::from_millis(300), ..LIMITS };
-        assert!(fetch("", &own, &own, impatient).is_err_and(|why| why.contains("timeout")));
+        assert!(fetch("", &own, &own, impatient).is_err_and(|why| why.contains("timed out")));
         assert!(get_https("http://localhost:1/", None, LIMITS).is_err_and(|why| why.contains("https")));
     }
 }

@@ -38,7 +38,7 @@ mod tls;
 mod writer;
 
 pub use admission::ConnectionLimiter;
-pub use https::{FetchLimits, HttpClient, get_https};
+pub use https::{FetchLimits, HttpClient, get_https, http_tls};
 pub use listen::{ListenError, ListenerKind, Listeners};
 pub use listen_address::listen_address;
 pub(super) use names::KnownNames;

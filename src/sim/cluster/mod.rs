@@ -430,6 +430,7 @@ impl ClusterLayout {
         set("cluster.id", CLUSTER_ID);
         set("listen", &format!("node-{id}:9092"));
         set("peer.listen", &peer_address(id));
+        set("peer.secret.required", "false");
         set("coordinator.voters", &voters.join(","));
         set("process.roles", roles);
         if self.fault_plan == FaultPlan::Replicated {

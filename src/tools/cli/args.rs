@@ -125,6 +125,8 @@ pub enum Command {
         #[command(subcommand)]
         command: QuotaCommand,
     },
+    /// List who has changed what in the cluster, the failed logins, and the refused operations.
+    Audit(ringlog_commands::audit::ListAudit),
     /// Copy the topics and groups of another cluster with their offsets, and take them over.
     ///
     /// The source is Apache Kafka 2.8 or later, or Ringlog. Nothing is installed on it or written to it.

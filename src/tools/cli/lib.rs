@@ -85,6 +85,7 @@ pub fn run(cli: &Cli) -> u8 {
         }
         Command::User { command } => user::run(command),
         Command::Acl { command } => ringlog_commands::run(Task::Acl(command.clone())),
+        Command::Audit(flags) => ringlog_commands::run(Task::Audit(flags.clone())),
         Command::Quota { command } => ringlog_commands::run(Task::Quota(command.clone())),
         Command::Mirror { command } => ringlog_commands::run(Task::Mirror(command.clone())),
         Command::Config { command: ConfigCommand::Explain { key, flags } } => explain(key.as_deref(), flags),

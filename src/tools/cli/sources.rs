@@ -35,7 +35,7 @@ fn add_environment(layers: &mut ConfigLayers) {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
     let mut variables: Vec<(String, String)> = texts.filter(|(name, _)| is_setting(name)).collect();
     if is_in_image() {
-        let read = |path: &str| std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let read = |path: &str| ringlog_rt::read_text(path).map_err(|error| error.to_string());
         layers.add_kafka_variables(&variables, &host_name(), &read);
         if matches!(layers.value("data.dir").1, ValueSource::Environment(_)) {
             variables.retain(|(name, value)| (name.as_str(), value.as_str()) != IMAGE_DATA_DIR);
@@ -58,7 +58,7 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
         layers.add_profile(name);
     }
     if let Some(path) = &flags.config {
-        match std::fs::read_to_string(path) {
+        match ringlog_rt::read_text(path) {
             Ok(text) => {
                 let source = ValueSource::File(path.display().to_string());
                 layers.add_toml(&text, &source);

@@ -11,16 +11,13 @@ use ringlog_commands::pages::DataDirFlags;
 use ringlog_node::restore::was_used;
 use ringlog_node::{new_users, refuse_kafka};
 use ringlog_rt::print_line;
-use ringlog_rt::{create_folder, get_page_unix, random_secret, read_private_file, write_private_file};
+use ringlog_rt::{create_folder, get_page_unix, random_secret, write_private_file};
 use ringlog_security::sasl::{ITERATIONS_DEFAULT, ScramCredential, ScramMechanism};
 use ringlog_wire::generated::alter_user_scram_credentials_request::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Maximum length of a password. A longer file is probably the wrong file.
-const PASSWORD_BYTES_MAX: u64 = 1024;
 
 /// How often to poll whether a running broker has applied the change, and the pause between polls.
 const CHECKS_MAX: u32 = 100;
@@ -112,13 +109,8 @@ fn check_name(name: &str) -> Result<(), String> {
 }
 
 fn add(password_file: &Path, mechanisms: &[String]) -> Result<Vec<Change>, String> {
-    let content = read_private_file(password_file, PASSWORD_BYTES_MAX)?;
-    // Editors add a newline at the end of a file.
-    let password = content.strip_suffix(b"\n").unwrap_or(&content);
-    let password = password.strip_suffix(b"\r").unwrap_or(password);
-    if password.is_empty() || password.contains(&0) {
-        return Err(format!("{}: has no password", password_file.display()));
-    }
+    let password = ringlog_rt::read_password(password_file)?;
+    let password = password.as_bytes();
     let mechanisms = if mechanisms.is_empty() {
         ScramMechanism::ALL.to_vec()
     } else {

@@ -3,7 +3,7 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `security_settings`, `jaas` | settings for TLS and SASL, as files for Apache Kafka's tools have them |
+//! | `security_settings` | settings for TLS and SASL, as files for Apache Kafka's tools have them |
 //! | `cluster` | the client of a whole cluster: the transport for the routing of `ringlog-admin` |
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
@@ -14,7 +14,6 @@ mod admin;
 mod cluster;
 mod delivery;
 mod fetch;
-mod jaas;
 mod produce;
 mod security_settings;
 mod share;

@@ -1,11 +1,11 @@
 //! How clients protect their connections and authenticate, with the settings of Apache Kafka's clients.
 
 use super::ConnectOptions;
-use super::jaas::LoginModule;
 use ringlog_base::{ClientTls, SortedMap};
+use ringlog_conf::jaas::{LoginModule, PLAIN_MODULE, SCRAM_MODULE};
 use ringlog_conf::{KeyStoreSettings, SchemaRegistrySettings, parse_properties};
 use ringlog_io::CheckedTls;
-use ringlog_rt::{KeyStore, PageLogin, TlsClientConfig, TlsClientSources, read_private_file};
+use ringlog_rt::{KeyStore, PageLogin, TlsClientConfig, TlsClientSources, read_password, read_private_file};
 use ringlog_security::sasl::ClientLogin;
 use std::path::Path;
 use std::rc::Rc;
@@ -19,6 +19,7 @@ const USER: &str = "sasl.username";
 const PASSWORD: &str = "sasl.password";
 /// A file with the password, such as a key of a Kubernetes Secret. Kafka's clients have no such setting.
 const PASSWORD_FILE: &str = "sasl.password.file";
+const VERSIONS: &str = "ssl.enabled.protocols";
 const HOST_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 
 /// The name that the schema registry's login has in most files for Confluent's clients.
@@ -29,8 +30,9 @@ const SECRET: [&str; 5] =
     [JAAS_CONFIG, PASSWORD, "ssl.keystore.password", "ssl.keystore.key", "ssl.key.password"];
 
 /// The other supported settings. The password of a trust store protects nothing that is secret.
-const PUBLIC: [&str; 13] = [
+const PUBLIC: [&str; 14] = [
     PROTOCOL,
+    VERSIONS,
     MECHANISM,
     USER,
     PASSWORD_FILE,
@@ -49,9 +51,27 @@ const PUBLIC: [&str; 13] = [
 const SECURITY_PREFIXES: [&str; 4] = ["security.", "sasl.", "ssl.", "config.providers"];
 
 /// The login modules that take a user name and a password. Java's client accepts both with every mechanism.
-const LOGIN_MODULES: [&str; 2] = [
-    "org.apache.kafka.common.security.plain.PlainLoginModule",
-    "org.apache.kafka.common.security.scram.ScramLoginModule",
+const LOGIN_MODULES: [&str; 2] = [PLAIN_MODULE, SCRAM_MODULE];
+
+/// Beginnings of settings without an effect here: they tune Java's TLS, or belong to mechanisms that `login` refuses.
+const UNNEEDED: [&str; 10] = [
+    "sasl.kerberos.",
+    "sasl.login.connect.",
+    "sasl.login.re",
+    "sasl.oauthbearer.",
+    "ssl.cipher.suites",
+    "ssl.keymanager.algorithm",
+    "ssl.protocol",
+    "ssl.provider",
+    "ssl.secure.random.",
+    "ssl.trustmanager.algorithm",
+];
+
+/// librdkafka's names for some settings.
+const ALIASES: [(&str, &str); 3] = [
+    ("sasl.mechanisms", MECHANISM),
+    ("ssl.ca.location", "ssl.truststore.location"),
+    ("ssl.certificate.location", "ssl.keystore.location"),
 ];
 
 /// Maximum size of a properties file with a secret.
@@ -88,9 +108,8 @@ impl ClientSecurity {
     /// The credentials for a broker's HTTP pages, derived from these settings.
     #[must_use]
     pub fn page_login(&self) -> PageLogin {
-        let authorization =
-            self.login.as_ref().and_then(|login| login.http_authorization(self.tls.is_some()));
-        PageLogin { tls: self.tls.clone(), authorization }
+        let header = |is_encrypted| self.login.as_ref().and_then(|it| it.http_authorization(is_encrypted));
+        PageLogin { tls: self.tls.clone(), authorization: header(true), is_secret: header(false).is_none() }
     }
 
     /// Reads a properties file and the files that it refers to.
@@ -130,7 +149,16 @@ impl ClientSecurity {
         if let Some(key) = settings.keys().find(is_unused).filter(|_| !properties.contains_key(PROTOCOL)) {
             return Err(format!("{key}: has no effect without {PROTOCOL}"));
         }
-        let tls = parsed.tls.map(|files| files.read(TlsClientConfig::new)).transpose()?;
+        let tls = parsed
+            .tls
+            .map(|files| {
+                files.read(if files.allows_tls_1_2 {
+                    TlsClientConfig::new
+                } else {
+                    TlsClientConfig::only_tls_1_3
+                })
+            })
+            .transpose()?;
         Ok(ClientSecurity { tls, login: parsed.login })
     }
 }
@@ -168,7 +196,15 @@ pub fn schema_registry(
 
 /// Reads a properties file, which must be private if it has a secret.
 fn read_properties(path: &str) -> Result<SortedMap<String, String>, String> {
-    let parse = |content: &[u8]| parse_properties(content).map_err(|why| format!("{path}: {why}"));
+    let usual = |(key, value): (String, String)| {
+        let key = key.to_lowercase();
+        (ALIASES.iter().find(|it| it.0 == key).map_or(key, |it| it.1.to_owned()), value)
+    };
+    let parse = |content: &[u8]| {
+        parse_properties(content)
+            .map(|it| SortedMap::from_iter(it.into_iter().map(usual)))
+            .map_err(|why| format!("{path}: {why}"))
+    };
     let properties = parse(&read_file(path)?)?;
     let mut secret = SECRET.into_iter().chain([SchemaRegistrySettings::USER_INFO, SHORT_USER_INFO]);
     match secret.any(|key| properties.contains_key(key)) {
@@ -191,7 +227,9 @@ struct SecuritySettings {
 
 #[derive(Debug, PartialEq, Eq)]
 struct TlsFiles {
-    trust_store: KeyStoreSettings,
+    /// `None` stands for the machine's authorities.
+    trust_store: Option<KeyStoreSettings>,
+    allows_tls_1_2: bool,
     key_store: Option<KeyStoreSettings>,
     verifies_host: bool,
 }
@@ -199,7 +237,10 @@ struct TlsFiles {
 impl TlsFiles {
     fn read<T>(&self, build: fn(&TlsClientSources<'_>) -> Result<T, String>) -> Result<T, String> {
         build(&TlsClientSources {
-            trust_store: &KeyStore::read_trust_store(&self.trust_store)?,
+            trust_store: &self
+                .trust_store
+                .as_ref()
+                .map_or_else(|| Ok(KeyStore::of_machine()), KeyStore::read_trust_store)?,
             key_store: self.key_store.as_ref().map(KeyStore::read_key_store).transpose()?.as_ref(),
             verifies_host: self.verifies_host,
         })
@@ -211,7 +252,7 @@ impl SecuritySettings {
         let supported = [&PUBLIC[..], &SECRET].concat();
         let is_unsupported = |key: &&String| {
             let matters = SECURITY_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
-            matters && !supported.contains(&key.as_str())
+            matters && !supported.contains(&key.as_str()) && !UNNEEDED.iter().any(|it| key.starts_with(it))
         };
         let unsupported: Vec<&str> = properties.keys().filter(is_unsupported).map(String::as_str).collect();
         if !unsupported.is_empty() {
@@ -239,19 +280,26 @@ fn value<'a>(properties: &'a SortedMap<String, String>, key: &str) -> Option<&'a
 fn tls_files(properties: &SortedMap<String, String>) -> Result<TlsFiles, String> {
     let setting = |name: &str| value(properties, name).unwrap_or_default();
     let trust_store = KeyStoreSettings::trust_store("ssl", &setting)?;
-    let trust_store = trust_store.ok_or("ssl.truststore.location: required with TLS")?;
+    let allows_tls_1_2 = setting(VERSIONS).is_empty() || setting(VERSIONS).contains("TLSv1.2");
     let verifies_host = match value(properties, HOST_ALGORITHM) {
-        Some("") => false,
+        Some("" | "none") => false,
         None => true,
         Some(name) if name.eq_ignore_ascii_case("https") => true,
         Some(_) => return Err(format!("{HOST_ALGORITHM}: must be https or empty")),
     };
-    Ok(TlsFiles { trust_store, key_store: KeyStoreSettings::key_store("ssl", &setting)?, verifies_host })
+    Ok(TlsFiles {
+        trust_store,
+        allows_tls_1_2,
+        key_store: KeyStoreSettings::key_store("ssl", &setting)?,
+        verifies_host,
+    })
 }
 
 fn login(properties: &SortedMap<String, String>) -> Result<ClientLogin, String> {
     let password = match (properties.get(PASSWORD), value(properties, PASSWORD_FILE)) {
-        (None, Some(path)) => Some(read_password(path).map_err(|why| format!("{PASSWORD_FILE}: {why}"))?),
+        (None, Some(path)) => {
+            Some(read_password(Path::new(path)).map_err(|why| format!("{PASSWORD_FILE}: {why}"))?)
+        }
         (password, _) => password.cloned(),
     };
     let (user, password) = match (properties.get(USER), password) {
@@ -264,23 +312,14 @@ fn login(properties: &SortedMap<String, String>) -> Result<ClientLogin, String> 
         .ok_or_else(|| format!("{MECHANISM}: must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, not {mechanism}"))
 }
 
-/// Reads a password as `ringlog user add --password-file` does: without the newline that editors add.
-fn read_password(path: &str) -> Result<String, String> {
-    let content = read_private_file(Path::new(path), FILE_BYTES_MAX)?;
-    let text = String::from_utf8(content).map_err(|_| format!("{path}: isn't UTF-8"))?;
-    let line = text.strip_suffix('\n').unwrap_or(&text);
-    match line.strip_suffix('\r').unwrap_or(line) {
-        "" => Err(format!("{path}: has no password")),
-        password => Ok(password.to_owned()),
-    }
-}
-
 /// The user and the password in `sasl.jaas.config`.
 fn jaas_login(properties: &SortedMap<String, String>) -> Result<(String, String), String> {
     let required = || format!("{JAAS_CONFIG}: required with SASL, or else {USER} and {PASSWORD}");
     let text = value(properties, JAAS_CONFIG).ok_or_else(required)?;
     let failed = |why: String| format!("{JAAS_CONFIG}: {why}");
-    let mut module = LoginModule::parse(text).map_err(failed)?;
+    let modules = LoginModule::parse_all(text).map_err(|why| failed(why.to_owned()))?;
+    let [mut module] =
+        <[_; 1]>::try_from(modules).map_err(|_| failed("expected one login module".to_owned()))?;
     if !LOGIN_MODULES.contains(&module.name.as_str()) {
         return Err(failed(format!("the login module must be {}", LOGIN_MODULES.join(" or "))));
     }

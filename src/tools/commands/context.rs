@@ -93,7 +93,7 @@ impl Contexts {
     pub(crate) fn load() -> Result<Self, String> {
         let Some(path) = path().filter(|path| path.exists()) else { return Ok(Contexts::default()) };
         let content = read_private_file(&path, FILE_BYTES_MAX)?;
-        Contexts::parse(&String::from_utf8_lossy(&content))
+        Contexts::parse(&ringlog_conf::text::decode(&content))
             .map_err(|why| format!("{}: {why}", path.display()))
     }
 

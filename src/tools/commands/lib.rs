@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, steps, result |
 //! | `user`, `acl`, `quota` | users, what they may do, and how much they may use |
+//! | `audit` | who has changed what |
 //! | `deletion`, `elect`, `voters` | deleting topics and records; electing leaders; the voters of the quorum |
 //! | `confirm`, `contents`, `retention` | what a command will destroy, and the question before it |
 //! | `units` | durations and sizes, as users write them |
@@ -30,6 +31,7 @@
 pub mod acl;
 pub mod activity;
 mod advice;
+pub mod audit;
 pub mod cluster;
 pub mod config;
 mod confirm;
@@ -97,6 +99,7 @@ pub enum Task {
     Txn(txn::TxnCommand),
     Acl(Box<acl::AclCommand>),
     Quota(quota::QuotaCommand),
+    Audit(audit::ListAudit),
     Mirror(Box<mirror::MirrorCommand>),
     ListUsers(BrokerFlags),
     /// Set or remove the credentials of a user.
@@ -124,6 +127,7 @@ impl Task {
             Task::Txn(command) => command.brokers(),
             Task::Acl(command) => command.brokers(),
             Task::Quota(command) => command.brokers(),
+            Task::Audit(flags) => &flags.brokers,
             Task::Mirror(command) => command.brokers(),
             Task::ListUsers(brokers) => brokers,
         }
@@ -215,6 +219,7 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         Task::ListUsers(_) => user::list(session).await,
         Task::Acl(command) => acl::run(session, command).await,
         Task::Quota(command) => quota::run(session, command).await,
+        Task::Audit(flags) => audit::run(session, flags).await,
         Task::Mirror(command) => mirror::run(session, command).await,
         Task::Disk(command) => disk::run(session, command).await,
         Task::Txn(command) => txn::run(session, command).await,

@@ -4,7 +4,7 @@ use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::units::{parse_setting, size_text};
 use clap::{Args, Subcommand};
-use ringlog_admin::quotas::{Entity, Quotas, alter, list};
+use ringlog_admin::quotas::{Entity, Quotas, alter, list, tidied};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 
@@ -105,7 +105,8 @@ pub(crate) async fn run(session: &mut Session, command: &QuotaCommand) -> Result
             Ok(Report::default().table(table(&found)))
         }
         QuotaCommand::Set { quotas, entity, .. } => {
-            let (entity, quotas) = (entity.required_entity()?, Quotas::from_iter(quotas.iter().cloned()));
+            let (entity, quotas) =
+                (tidied(entity.required_entity()?), Quotas::from_iter(quotas.iter().cloned()));
             let changes: Vec<_> = quotas.iter().map(|(name, value)| (name.as_str(), Some(*value))).collect();
             session.run(alter(&entity, &changes, false)).await?;
             Ok(Report::default().fact("set", quotas.len()).table(table(&[(entity, quotas)].into())))

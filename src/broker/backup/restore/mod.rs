@@ -190,7 +190,11 @@ pub fn commands(
                 Command::EditConfigs { target: ConfigTarget::Brokers, edits }
             }
             MetadataRecord::GroupConfigs { group, configs } => {
-                Command::SetConfigs { target: ConfigTarget::Group(group), configs }
+                let author = old.author_of_letters(&group).cloned();
+                let command = Command::SetConfigs { target: ConfigTarget::Group(group), configs };
+                author
+                    .into_iter()
+                    .fold(command, |it, author| Command::ForUser { author, command: Box::new(it) })
             }
             MetadataRecord::UserCredential { name, credential } => {
                 Command::AlterUser { name, change: CredentialChange::Set(credential) }

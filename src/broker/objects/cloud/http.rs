@@ -11,7 +11,8 @@ use object_store::client::{
     HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
-use reqwest::{Certificate, Client, NoProxy, Proxy};
+use reqwest::{Client, NoProxy, Proxy};
+use ringlog_rt::{KeyStore, http_tls};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -49,7 +50,6 @@ fn client(options: &ClientOptions) -> Result<Client, Box<dyn std::error::Error +
         )
         .http1_only()
         .https_only(!is_set(ClientConfigKey::AllowHttp))
-        .danger_accept_invalid_certs(is_set(ClientConfigKey::AllowInvalidCertificates))
         // Only the kernel sees that the bytes in a socket's buffer have stalled.
         .tcp_user_timeout(STALL);
     if let Some(time) = value(ClientConfigKey::ConnectTimeout) {
@@ -63,12 +63,17 @@ fn client(options: &ClientOptions) -> Result<Client, Box<dyn std::error::Error +
     }
     if let Some(url) = value(ClientConfigKey::ProxyUrl) {
         let excluded = value(ClientConfigKey::ProxyExcludes).and_then(|it| NoProxy::from_string(&it));
-        let authority =
-            value(ClientConfigKey::ProxyCaCertificate).map(|it| Certificate::from_pem(it.as_bytes()));
-        builder = builder.proxy(Proxy::all(url)?.no_proxy(excluded)).tls_certs_merge(authority.transpose()?);
+        builder = builder.proxy(Proxy::all(url)?.no_proxy(excluded));
     }
-    if is_set(ClientConfigKey::NoSystemCertificates) {
-        builder = builder.tls_certs_only([]);
+    if is_set(ClientConfigKey::AllowInvalidCertificates) {
+        builder = builder.danger_accept_invalid_certs(true);
+    } else {
+        let of_proxy = value(ClientConfigKey::ProxyCaCertificate)
+            .map(|it| KeyStore::from_bytes("the proxy's authority", it.into()));
+        builder = builder.tls_backend_preconfigured(http_tls(
+            !is_set(ClientConfigKey::NoSystemCertificates),
+            of_proxy.as_ref(),
+        )?);
     }
     Ok(builder.build()?)
 }

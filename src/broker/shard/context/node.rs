@@ -8,6 +8,7 @@ use super::tasks::PendingAnswers;
 use super::view::MetadataView;
 
 use futures_lite::future::or;
+use ringlog_audit::{AuditLog, Entry};
 use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::memory::{Pool, PoolKind, Pools};
 use ringlog_base::notify::Notify;
@@ -62,6 +63,7 @@ pub struct NodeSetup {
     pub shards: u16,
     pub pools: Pools,
     pub time: SharedTime,
+    pub audit: Option<Rc<dyn AuditLog>>,
     pub metrics: Arc<ShardMetrics>,
 }
 
@@ -235,6 +237,15 @@ impl NodeContext {
     pub fn agreed_now(&self) -> Now {
         let now = self.now();
         Now { wall_ms: self.agreed_ms(now.wall_ms), ..now }
+    }
+
+    pub fn audit_log(&self) -> Option<&Rc<dyn AuditLog>> {
+        self.setup.audit.as_ref()
+    }
+
+    /// Writes entries to the audit log, without waiting for them.
+    pub fn audit(&self, entries: impl IntoIterator<Item = Entry>) {
+        _ = self.audit_log().map(|log| log.write(entries.into_iter().collect(), None));
     }
 
     pub fn lease(&self) -> &Lease {

@@ -91,6 +91,7 @@ impl BrokerLifecycle {
         self.node.world().spawn(self.clone().share_min_insync());
         self.quorum.wait_until_applied(self.quorum.index()).await;
         self.report_dirs().await;
+        self.node.world().spawn(report_memory_task(self.node.clone()));
         if has_crashed {
             broker_epoch::report_crash(&self.node);
         }
@@ -281,6 +282,19 @@ impl BrokerLifecycle {
             }
         } else if reply.may_shut_down {
             self.shutdown.complete();
+        }
+    }
+}
+
+/// Tells the active controller how many replicas this broker can bear, as soon as the cluster's version allows that.
+async fn report_memory_task(node: Rc<NodeContext>) {
+    let (broker, count) = (node.id(), node.conf().replicas_max());
+    while node.view().read().replicas_max(broker) != Some(count) && !node.is_draining() {
+        let is_known = node.view().read().metadata_version() >= ringlog_cluster::MetadataVersion::V0_5;
+        if !is_known
+            || node.command(vec![Command::LimitReplicas { broker, count }]).await != [CommandOutcome::Done]
+        {
+            node.world().next_period(std::time::Duration::from_secs(5)).await;
         }
     }
 }

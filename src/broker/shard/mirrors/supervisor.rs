@@ -9,6 +9,7 @@ use super::promoter::Promoter;
 use super::source::Source;
 use super::survey::Among;
 use super::{calls, log_starts, standby, survey};
+use ringlog_audit::{Author, of_acl};
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedMap, SortedSet, TopicId, plural};
 use ringlog_cluster::{
@@ -381,15 +382,35 @@ impl Supervisor {
         Ok(())
     }
 
-    pub(super) async fn follow_acls(&self, source: &mut Source, selection: &Selection, findings: &mut Findings) {
+    pub(super) async fn follow_acls(
+        &self,
+        source: &mut Source,
+        selection: &Selection,
+        findings: &mut Findings,
+    ) {
         if self.mirror.rules.copies_acls
             && let Some(command) = survey::acls(source, (&self.mirror, selection), &[], findings).await
         {
+            let held = || {
+                SortedSet::from_iter(
+                    self.node
+                        .view()
+                        .read()
+                        .mirror(&self.mirror.name)
+                        .into_iter()
+                        .flat_map(|it| it.acls.clone()),
+                )
+            };
+            let before = held();
             self.command(vec![command])
                 .await
                 .into_iter()
                 .flatten()
                 .for_each(|why| findings.error("ACLs", why));
+            let (after, author) = (held(), Author::inside(&format!("Mirror:{}", self.mirror.name)));
+            let added = after.difference(&before).map(|acl| of_acl("add-acl", acl));
+            let removed = before.difference(&after).map(|acl| of_acl("remove-acl", acl));
+            self.node.audit(added.chain(removed).map(|it| it.by(&author).ended([])));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Reads the source's topics, settings and ACLs, and returns the commands that let this cluster follow them.
 
-use super::groups::{self, Stored};
+use super::groups;
 use super::hidden::HiddenTopics;
 use super::source::Source;
 use ringlog_admin::settings::{self, Resource};
@@ -9,6 +9,7 @@ use ringlog_cluster::{Mirror, MirrorCommand, SourceTopic};
 use ringlog_conf::topic::Tiering;
 use ringlog_io::World;
 use ringlog_mirror::acls::{self, LocalAcls};
+use ringlog_mirror::offsets::Stored;
 use ringlog_mirror::topics::{self, Defaults};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
 use ringlog_security::acl::{AclBinding, ResourceType};
@@ -182,7 +183,8 @@ pub(super) async fn acls(
     }
     let local = LocalAcls::of(&node.view().read(), &mirror.name, planned);
     let wanted = async |listed: &SortedSet<AclBinding>, findings: &mut Findings| {
-        let (local, listed, selection, groups) = (local.clone(), listed.clone(), selection.clone(), groups.clone());
+        let (local, listed, selection, groups) =
+            (local.clone(), listed.clone(), selection.clone(), groups.clone());
         let mut found = std::mem::take(findings);
         let compare = move || (local.wanted(&listed, (&selection, &groups), &mut found), found);
         let (wanted, found) = node.world().compute(compare).await;
@@ -191,7 +193,9 @@ pub(super) async fn acls(
     };
     let mut acls = wanted(&listed, findings).await?;
     let revoked: Vec<_> = local.beyond(&acls).cloned().collect();
-    if !revoked.is_empty() && !acls::may_remove(&node.view().read(), &mirror.name, &view, revoked.len(), findings) {
+    if !revoked.is_empty()
+        && !acls::may_remove(&node.view().read(), &mirror.name, &view, revoked.len(), findings)
+    {
         listed.extend(revoked);
         acls = wanted(&listed, &mut Findings::default()).await?;
     }

@@ -5,6 +5,7 @@ use super::Requests;
 use super::connection::Ticket;
 use bytes::Bytes;
 use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
+use ringlog_audit::{Author, Entry};
 use ringlog_base::memory::Holder;
 use ringlog_conf::Listener;
 use ringlog_io::World;
@@ -240,7 +241,11 @@ impl Requests {
 
     /// Sends the last response to a client that can't be authenticated, and closes the connection.
     pub(super) fn refuse(self: &Rc<Self>, ticket: Ticket, frame: Vec<Bytes>) {
-        let node = self.node.clone();
+        let (node, identity) = (self.node.clone(), ticket.identity());
+        let user = identity.session.as_ref().and_then(|session| session.borrow().tried_user());
+        let author = Author { user: user.unwrap_or_default(), ..super::audit::author_of(&ticket.request) };
+        let why = identity.token_problem().map_or_else(|| identity.attempt(), str::to_owned);
+        node.audit([Entry::failed_login(&identity.client().listener, &why).by(&author)]);
         self.node.world().spawn(async move {
             node.world().sleep(REFUSAL_DELAY).await;
             let reason = format!("authentication has failed ({})", ticket.identity().attempt());

@@ -9,6 +9,7 @@
 //!
 //! `Requests` has no state of its own. It passes each step of a request to the type that owns the state.
 
+mod audit;
 mod authentication;
 mod calls;
 mod connection;
@@ -256,6 +257,13 @@ impl Requests {
 
     /// Performs the next step of a request's `Plan`. Returns whether any of its calls concerns this shard.
     fn perform(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
+        match ringlog_api::audit::may_change(ticket.request.api_key, &plan) {
+            true => self.perform_change(ticket, plan, out),
+            false => self.perform_step(ticket, plan, out),
+        }
+    }
+
+    fn perform_step(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
         match plan {
             Plan::Partitions(calls, then) => {
                 self.count_produced(&ticket, &calls);
@@ -300,6 +308,9 @@ impl Requests {
             Plan::DescribeMirrors(request, then) => {
                 self.ask_mirrors(ticket, |from| ToMirrors::Describe { from, request }, then);
             }
+            Plan::ReadAudit { cursor, since_ms, then } => self.read_audit(ticket, (cursor, since_ms), then),
+            Plan::Audit(_, then) => self.resume_after(ticket, Box::pin(async {}), then),
+            Plan::After(written, then) => self.resume_after(ticket, written, then),
             Plan::Compute(job, then) => self.begin_job(ticket, job, then),
             Plan::Fetch(plan) => {
                 // Release the request's memory, so that a waiting fetch doesn't hold up large requests. Fetches do
@@ -333,7 +344,7 @@ impl Requests {
         commands: Vec<Command>,
         then: PlanContinuation<Vec<CommandOutcome>>,
     ) {
-        let this = self.clone();
+        let (this, commands) = (self.clone(), self.with_author(&ticket, commands));
         self.tasks.spawn(self.node.world(), async move {
             let outcomes = command_in_steps(&this.node, commands).await;
             this.resume_in_turn(ticket, then, outcomes).await;

@@ -7,13 +7,16 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::Client;
+use ringlog_audit::{Author, Entry};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_cluster::Endpoint;
+use ringlog_conf::AdminListen;
 use ringlog_conf::{Listener, PUBLISHED_KEY, SecurityProtocol};
 use ringlog_io::Stream;
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
-use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
+use ringlog_security::acl::Authorizer;
+use ringlog_security::acl::Sight;
 use ringlog_security::delegation::{IssuedTokens, TokenKeys};
 use ringlog_security::sasl::{HttpLogin, LoginContext, PasswordCheck, RecentLogins, SaslStep, TokenVerifier};
 use ringlog_security::{Principal, SubjectRules};
@@ -91,11 +94,13 @@ impl Logins {
     /// Processes a client's SASL message.
     pub(super) fn take_message(&self, identity: &Identity, message: &[u8]) -> SaslStep {
         let world = self.node.world();
-        let tokens = self.token_verifier(&identity.client().listener);
+        let listener = identity.client().listener.clone();
+        let tokens = self.token_verifier(&listener);
         let cluster = self.node.view().read();
         let secret = self.node.conf().delegation_tokens.secret.as_ref();
         let context = LoginContext {
             users: cluster.users(),
+            is_barred: &|user| self.node.conf().initial.bars(user, &listener),
             tokens: tokens.as_deref(),
             delegation_tokens: secret
                 .map(|secret| IssuedTokens { secret, tokens: cluster.delegation_tokens() }),
@@ -173,25 +178,28 @@ impl Logins {
         &self,
         proof: &OperatorProof,
         host: &str,
-    ) -> Result<Principal, OperatorRefusal> {
+    ) -> Result<(Principal, Sight), OperatorRefusal> {
         let mut claimed = None;
-        let outcome = self
-            .authenticate_operator(proof, host, &mut claimed)
-            .await
-            .and_then(|user| self.authorize_operator(user, host));
-        let (principal, reason) = match &outcome {
-            Err(OperatorRefusal::Unknown(reason)) => (claimed.as_ref().map(shortened), *reason),
-            Err(OperatorRefusal::Denied(user)) => {
-                (Some(user.as_str()), "no ACL allows Describe on the cluster")
+        let outcome = self.authenticate_operator(proof, host, &mut claimed).await;
+        let cluster = self.node.view().read();
+        if let Err(OperatorRefusal::Unknown(reason)) = outcome {
+            // A name that no user has may be a mistyped password.
+            let principal =
+                claimed.as_ref().filter(|it| cluster.users().contains_key(it.name())).map(Principal::as_str);
+            self.node.audit([Entry::failed_login(AdminListen::KEY, reason).by(&Author::new(
+                principal.unwrap_or_default(),
+                host,
+                "",
+            ))]);
+            if let Some(suppressed) = self.node.may_log("operator") {
+                let principal = claimed.as_ref().map(shortened);
+                tracing::info!(target: "authorizer", principal, host, reason, suppressed, "refused a login at admin.listen");
             }
-            Ok(_) | Err(OperatorRefusal::Unavailable) => return outcome,
-        };
-        if let Some(suppressed) = self.node.may_log("operator") {
-            tracing::info!(
-                target: "authorizer", principal, host, reason, suppressed, "refused a login at admin.listen"
-            );
         }
-        outcome
+        let (principal, acls) = (outcome?, cluster.acls());
+        let settings = self.node.conf().authorizer.as_ref().ok_or(OperatorRefusal::Unavailable)?;
+        let sight = Sight::of(&Authorizer { settings, acls, principal: &principal, host });
+        Ok((principal, sight))
     }
 
     /// Sets `claimed` to the user whose password the client has tried. That user may not exist.
@@ -227,19 +235,10 @@ impl Logins {
                 *claimed = Some(user.clone());
                 let (_, matches) =
                     self.check_password(check, host, std::future::pending()).await.ok_or(Unavailable)?;
-                matches.then_some(user).ok_or(Unknown("the user or the password is wrong"))
+                let is_barred =
+                    self.node.conf().initial.bars(user.name(), &net.listeners[settings.listener].name);
+                (matches && !is_barred).then_some(user).ok_or(Unknown("the user or the password is wrong"))
             }
         }
-    }
-
-    /// Requires permission to describe the cluster. The admin pages list all topics and groups, as DescribeLogDirs and
-    /// ListGroups do for users with that permission.
-    fn authorize_operator(&self, principal: Principal, host: &str) -> Result<Principal, OperatorRefusal> {
-        let cluster = self.node.view().read();
-        let is_allowed = self.node.conf().authorizer.as_ref().is_some_and(|settings| {
-            let authorizer = Authorizer { settings, acls: cluster.acls(), principal: &principal, host };
-            authorizer.allows(AclOperation::Describe, ResourceType::Cluster, CLUSTER_NAME)
-        });
-        if is_allowed { Ok(principal) } else { Err(OperatorRefusal::Denied(principal)) }
     }
 }

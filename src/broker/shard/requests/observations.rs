@@ -3,6 +3,7 @@
 
 use super::connection::{Connection, Ticket};
 use ringlog_api::api_name;
+use ringlog_audit::{Author, Entry};
 use ringlog_base::{ErrorCode, ProducerId, SortedMap, TopicId};
 use ringlog_conf::topic::TopicConf;
 use ringlog_metrics::DisconnectReason;
@@ -138,6 +139,10 @@ pub(super) fn note_connection(node: &NodeContext, Ticket { request, connection, 
 /// Counts the reason for which the broker ends a connection, and logs it unless there are too many.
 pub(super) fn note_end(node: &NodeContext, connection: &Connection, cause: DisconnectReason, reason: &str) {
     node.metrics().count_disconnect(cause);
+    if cause == DisconnectReason::FailedTls {
+        let client = connection.identity().client();
+        node.audit([Entry::failed_login(&client.listener, reason).by(&Author::new("", &client.host, ""))]);
+    }
     if let Some(kind) = incident_of_end(cause) {
         node.note(kind, IncidentKey { host: &connection.host(), what: reason, ..IncidentKey::default() });
     }

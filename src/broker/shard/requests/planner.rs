@@ -6,10 +6,12 @@ use super::connection::Ticket;
 use super::quotas::Quotas;
 use super::trace::TracedRequest;
 use ringlog_api::{Context, FetchSessions, ProducerIdBlock, RefusedOperations, RequestHeader, api_name};
+use ringlog_audit::{Entry, Stream, json};
 use ringlog_base::limits::DECODED_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
+use ringlog_security::acl::AclOperation;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Reader;
 use std::cell::{OnceCell, RefCell};
@@ -108,6 +110,13 @@ fn log_refused(node: &NodeContext, ticket: &Ticket, refused: &RefusedOperations)
             IncidentKind::Denied,
             IncidentKey { client: principal, host, what: operation, resource, name },
         );
+    }
+    let is_look = matches!(refused.operation, AclOperation::Describe | AclOperation::DescribeConfigs);
+    if !(is_look && ticket.connection.is_console()) {
+        let details =
+            json!({ "operation": operation, "resource": resource, "request": api, "refused": total });
+        let entry = Entry::change("authorize", name, details).by(&super::audit::author_of(header));
+        node.audit([Entry { result: "denied".to_owned(), stream: Stream::Refusals, ..entry }]);
     }
     let Some(suppressed) = node.may_log("authorizer") else { return };
     tracing::info!(

@@ -7,10 +7,13 @@ use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
+use ringlog_cluster::{Author, ClusterState};
 use ringlog_conf::TopicConf;
-use ringlog_conf::share::takes_letters;
+use ringlog_conf::share::{LETTER_TOPIC_KEY, takes_letters};
 use ringlog_io::resize_work_memory;
 use ringlog_metrics::shares::LetterProblem;
+use ringlog_security::Principal;
+use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
 use ringlog_share::call::{ShareReply, ShareRequest, StateOp};
 use ringlog_share::{DeadLetterJob, LetterFormat, Refusal, ScanJob, SharePartition};
 use ringlog_wire::batch::window_bytes;
@@ -216,12 +219,38 @@ impl Background {
                 why: format!("the group would get its own dead letters, because it consumes {name}"),
             });
         }
+        self.check_author(&view, name)?;
         let conf = TopicConf::check(&topic.configs, &self.site.node.settings(&view))
             .map_err(|problems| LetterProblem::Other { why: problems.join("; ") })?;
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let partition =
             TopicPartition { topic: topic.id, partition: PartitionIndex(self.site.key.partition.0 % count) };
         Ok((partition, conf))
+    }
+
+    /// The broker copies records only for a user who could copy them too.
+    fn check_author(&self, view: &ClusterState, target: &str) -> Result<(), LetterProblem> {
+        let author = view.author_of_letters(&self.site.group);
+        let Some((Author { user, host }, settings)) = author.zip(self.site.node.conf().authorizer.as_ref())
+        else {
+            return Ok(());
+        };
+        let authorizer =
+            Authorizer { settings, acls: view.acls(), principal: &Principal::from_text(user.clone()), host };
+        let source = view.topic_by_id(self.site.key.topic).map_or("", |it| &it.name);
+        let needs = [(AclOperation::Read, "read", source), (AclOperation::Write, "write", target)];
+        match needs
+            .into_iter()
+            .find(|(operation, _, topic)| !authorizer.allows(*operation, ResourceType::Topic, topic))
+        {
+            None => Ok(()),
+            Some((_, verb, topic)) => Err(LetterProblem::Other {
+                why: format!(
+                    "{user} has configured them, and may not {verb} {topic}; grant that, or have another user change \
+                     {LETTER_TOPIC_KEY}"
+                ),
+            }),
+        }
     }
 
     /// Keeps the reason of a failure for operators, and pauses. A success ends the problem.

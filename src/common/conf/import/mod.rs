@@ -1,11 +1,12 @@
 //! Converts the `server.properties` of Apache Kafka into a configuration for Ringlog, and reports what is different.
 
 mod cluster;
-mod jaas;
 mod security;
+mod users;
 mod variables;
 
 use super::broker::BrokerConf;
+use super::jaas::LoginModule;
 use super::kafka_names::{Counterpart, counterpart};
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key};
 use super::layers::{ConfigLayers, LISTENER_PREFIX, NO_REFERENCES, ValueSource, has_reference, listener_key};
@@ -200,6 +201,9 @@ impl<'a> Import<'a> {
                 self.set(key, value.trim());
             }
             Some(Counterpart::Always(only, _)) if value.trim() == only => {}
+            _ if variables::GUARDS.contains(&name) && !value.trim().is_empty() => {
+                self.refuse(name, "Ringlog has no such guard; remove the setting, and use ACLs");
+            }
             Some(Counterpart::Always(only, why)) => {
                 self.missing.push(format!("{name}: is always {only}, because {why}"));
             }
@@ -209,8 +213,13 @@ impl<'a> Import<'a> {
             Some(Counterpart::Unneeded(why)) => self.unneeded.push(format!("{name}: {why}")),
             // The report leaves out the value, which may be a password.
             Some(Counterpart::Missing(why)) => {
-                let users = if name.ends_with("sasl.jaas.config") { jaas::read(value) } else { Vec::new() };
-                let users = Vec::from_iter(users.into_iter().flat_map(|it| it.users).map(|user| user.name));
+                let users = if name.ends_with("sasl.jaas.config") {
+                    LoginModule::parse_all(value).ok()
+                } else {
+                    None
+                };
+                let users =
+                    Vec::from_iter(users.iter().flatten().flat_map(LoginModule::users).map(|(name, _)| name));
                 let users = if users.is_empty() { String::new() } else { format!(": {}", users.join(", ")) };
                 self.missing.push(format!("{name}: {why}{users}"));
             }

@@ -1,16 +1,15 @@
 //! Takes the `KAFKA_*` variables of Apache Kafka's and Confluent's images. A variable is applied, or is listed as ignored. A
 //! variable that asks for security is applied, or keeps the broker from starting.
 
-use super::super::address::{host_of, join_host_port};
+use super::super::address::{host_of, is_unspecified, join_host_port};
 use super::super::authorizer::ALLOW_KEY;
 use super::super::cluster::is_cluster_id;
-use super::super::initial::{TOPICS_KEY, USERS_KEY, write_users};
+use super::super::initial::TOPICS_KEY;
 use super::super::kafka_names::Counterpart;
 use super::super::keys::ConfigType;
-use super::super::layers::{ConfigLayers, LISTENER_PREFIX, NO_REFERENCES, ValueSource, has_reference};
+use super::super::layers::{ConfigLayers, LISTENER_PREFIX, ValueSource};
 use super::super::listeners::SecurityProtocol;
 use super::cluster::parts;
-use super::jaas::{self, Jaas};
 use super::{Import, counterpart_of_listener, known_key};
 use ringlog_base::SortedMap;
 
@@ -34,17 +33,10 @@ const SECRET_FILES: [(&str, &str); 5] = [
     ("ssl.truststore.credentials", "ssl.truststore.password"),
 ];
 
-const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
-
-/// The login modules whose mechanisms Ringlog has.
-const LOGIN_MODULES: [&str; 3] = [
-    "org.apache.kafka.common.security.plain.PlainLoginModule",
-    "org.apache.kafka.common.security.scram.ScramLoginModule",
-    "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule",
-];
-
+/// Settings that restrict clients, although no word of theirs says so.
+pub(super) const GUARDS: [&str; 2] = ["delete.topic.enable", "errors.deadletterqueue.topic.name.prefix"];
 /// Beginnings of the words that mark a name as a demand for security.
-const SECURITY_WORDS: [&str; 14] = [
+const SECURITY_WORDS: [&str; 15] = [
     "acl",
     "authentic",
     "authoriz",
@@ -59,6 +51,7 @@ const SECURITY_WORDS: [&str; 14] = [
     "secur",
     "ssl",
     "tls",
+    "users",
 ];
 
 /// Beginnings of the names that configure Java, or programs beside the broker.
@@ -80,15 +73,13 @@ const NOT_FOR_CLIENTS: [&str; 7] = [
 /// Names whose value is a security protocol. They need nothing more if a listener has that protocol.
 const PROTOCOLS: [&str; 2] = ["security.inter.broker.protocol", "security.protocol"];
 
-/// Parts of Java's options that sound like security, but don't concern the broker's clients.
-const HARMLESS_OPTIONS: [&str; 3] = ["jmxremote", "-Dzookeeper.", "-Djava.security.egd"];
-
 /// Returns the text of a file, or why it can't be read.
-type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+pub(super) type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
-/// The name of a setting in a variable: `_` stands for a dot, `__` for `_`, and `___` for `-`.
+/// The name of a setting in a variable: `_` stands for a dot, `__` for `_`, and `___` for `-`. Bitnami's image
+/// has `KAFKA_CFG_` in front.
 fn setting_of(variable: &str) -> Option<String> {
-    let name = variable.strip_prefix(PREFIX)?.to_lowercase();
+    let name = variable.strip_prefix("KAFKA_CFG_").or(variable.strip_prefix(PREFIX))?.to_lowercase();
     Some(name.replace("___", "-").replace('_', ".").replace("..", "_"))
 }
 
@@ -106,11 +97,11 @@ fn describes_service(variable: &str, value: &str) -> bool {
     is_link && !variable.starts_with("KAFKA_LISTENER_NAME_")
 }
 
-fn asks_for_security(name: &str) -> bool {
+pub(super) fn asks_for_security(name: &str) -> bool {
     let is_marked = |word: &str| SECURITY_WORDS.iter().any(|it| word.starts_with(it));
     name.split(|it: char| !it.is_ascii_alphanumeric()).any(is_marked)
         || name.ends_with(".policy.class.name")
-        || name == "delete.topic.enable"
+        || GUARDS.contains(&name)
 }
 
 impl ConfigLayers {
@@ -149,7 +140,13 @@ impl ConfigLayers {
             );
             import.refuse("controller.quorum.voters", &why);
         }
-        let variable = |name: &str| sources.get(name).cloned().unwrap_or_else(|| variable_of(name));
+        let spelled = |usual: String| {
+            let same = variables
+                .iter()
+                .rfind(|(it, _)| setting_of(it).is_some() && setting_of(it) == setting_of(&usual));
+            same.map_or(usual, |(it, _)| it.clone())
+        };
+        let variable = |name: &str| spelled(sources.get(name).cloned().unwrap_or_else(|| variable_of(name)));
         // Each line of the import begins with the name of a setting.
         let named = |line: &str| {
             let (name, rest) = line.split_at(line.find([':', ' ']).unwrap_or(line.len()));
@@ -284,8 +281,17 @@ impl<'a> Import<'a> {
             let advertised = parts(self.peek("advertised.listeners").unwrap_or_default());
             let host =
                 advertised.filter_map(|it| it.strip_prefix(&inside)).map(host_of).find(|it| !it.is_empty());
-            self.set("peer.listen", join_host_port("0.0.0.0", BROKER_PEER_PORT));
-            self.set("peer.advertised", join_host_port(host.unwrap_or(self.host), BROKER_PEER_PORT));
+            let listeners = parts(self.peek("listeners").unwrap_or_default());
+            let bound =
+                listeners.filter_map(|it| it.strip_prefix(&inside)).map(host_of).find(|it| !it.is_empty());
+            self.set("peer.listen", join_host_port(bound.unwrap_or("0.0.0.0"), BROKER_PEER_PORT));
+            self.set(
+                "peer.advertised",
+                join_host_port(
+                    host.or(bound.filter(|it| !is_unspecified(it))).unwrap_or(self.host),
+                    BROKER_PEER_PORT,
+                ),
+            );
         }
         let has_tls =
             self.node_listeners().iter().filter_map(|it| self.protocol(it)).any(SecurityProtocol::has_tls);
@@ -304,87 +310,13 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// The JAAS configurations for clients' listeners, each with the name that has brought it.
-    fn jaas_configs(&mut self, read: ReadFile<'_>) -> Vec<(&'a str, Jaas)> {
-        let mut all = Vec::new();
-        for (name, text) in self.kafka.iter().filter(|(name, _)| name.ends_with("sasl.jaas.config")) {
-            let listener =
-                name.strip_prefix(LISTENER_PREFIX).and_then(|it| it.split('.').next()).map(str::to_owned);
-            all.extend(
-                jaas::read(text)
-                    .into_iter()
-                    .map(|it| (name.as_str(), Jaas { listener: listener.clone(), ..it })),
-            );
-            self.done.push(name);
-        }
-        for option in
-            self.peek("opts").unwrap_or_default().split_whitespace().map(|it| it.replace(['"', '\''], ""))
-        {
-            let is_harmless = HARMLESS_OPTIONS.iter().any(|it| option.contains(it));
-            match option.strip_prefix(JAAS_OPTION).map(|path| read(path.trim_start_matches('='))) {
-                Some(Ok(text)) => {
-                    all.extend(jaas::read(&text).into_iter().map(|it| ("opts", it)));
-                    self.done.push("opts");
-                }
-                Some(Err(why)) => {
-                    self.refuse("opts", &format!("the JAAS file can't be read ({why}); correct its path"))
-                }
-                None if !is_harmless && asks_for_security(option.split('=').next().unwrap_or_default()) => {
-                    self.refuse("opts", "Java's options for security have no effect here; remove them, except for the JAAS file");
-                }
-                None => {}
-            }
-        }
-        all.retain(|(_, it)| {
-            !it.listener.as_ref().is_some_and(|it| self.is_of_controllers(&format!("{LISTENER_PREFIX}{it}.")))
-        });
-        all
-    }
-
-    /// Ringlog's users belong to no listener, so all listeners must have the same. Only Kafka's listener between brokers may
-    /// have fewer, because its list guards the replication, which has a port of its own here.
-    fn users(&mut self, read: ReadFile<'_>) {
-        let configs = self.jaas_configs(read);
-        let all = configs
-            .iter()
-            .map(|(_, it)| &it.users)
-            .max_by_key(|users| users.len())
-            .cloned()
-            .unwrap_or_default();
-        let between_brokers = self.peek("inter.broker.listener.name").map(str::to_lowercase);
-        for (name, Jaas { listener, modules, users }) in &configs {
-            let has_fewer = (1..all.len()).contains(&users.len());
-            let may_have_fewer = listener.is_some() && *listener == between_brokers;
-            if !modules.iter().all(|it| LOGIN_MODULES.contains(&it.as_str())) {
-                self.refuse(
-                    name,
-                    "its login module can't be loaded; use Kafka's module for PLAIN, SCRAM or OAUTHBEARER",
-                );
-            } else if users.iter().any(|it| has_reference(name, &it.password)) {
-                self.refuse(name, NO_REFERENCES);
-            } else if !users.iter().all(|it| all.contains(it)) || has_fewer && !may_have_fewer {
-                self.refuse(
-                    name,
-                    "each user may log in on every SASL listener here; give all listeners the same users",
-                );
-            } else if has_fewer {
-                self.missing.push(format!(
-                    "{name} as a limit: the users of the other listeners may log in there too"
-                ));
-            }
-        }
-        if !all.is_empty() {
-            self.set(USERS_KEY, write_users(&all));
-        }
-    }
-
     fn has_listener(&self, is_wanted: impl Fn(SecurityProtocol) -> bool) -> bool {
         let listeners = self.settings.get("listeners").map_or("", String::as_str);
         parts(listeners).filter_map(|it| self.protocol(it.split_once("://")?.0)).any(is_wanted)
     }
 
     /// Whether a setting belongs to a controller listener, which `peer.listen` replaces.
-    fn is_of_controllers(&self, name: &str) -> bool {
+    pub(super) fn is_of_controllers(&self, name: &str) -> bool {
         let mut controllers = parts(self.peek("controller.listener.names").unwrap_or_default());
         controllers.any(|it| name.starts_with(&format!("{LISTENER_PREFIX}{}.", it.to_lowercase())))
     }
@@ -440,7 +372,8 @@ impl<'a> Import<'a> {
             Some(Counterpart::Unneeded(why) | Counterpart::Missing(why)) => why.to_owned(),
             _ => "Ringlog has no such setting".to_owned(),
         };
-        if asks_for_security(name) {
+        // The variables of an unknown image may name a protocol.
+        if asks_for_security(name) || ["SASL_", "SSL://", ":SSL"].iter().any(|it| value.contains(it)) {
             self.refuse(
                 name,
                 &format!("asks for security that this broker can't give ({why}); remove it to start without"),

@@ -146,6 +146,8 @@ pub mod offset_for_leader_epoch_request;
 pub mod offset_for_leader_epoch_response;
 pub mod produce_request;
 pub mod produce_response;
+pub mod read_audit_log_request;
+pub mod read_audit_log_response;
 pub mod remove_raft_voter_request;
 pub mod remove_raft_voter_response;
 pub mod renew_delegation_token_request;
@@ -324,6 +326,8 @@ pub use offset_for_leader_epoch_request::OffsetForLeaderEpochRequest;
 pub use offset_for_leader_epoch_response::OffsetForLeaderEpochResponse;
 pub use produce_request::ProduceRequest;
 pub use produce_response::ProduceResponse;
+pub use read_audit_log_request::ReadAuditLogRequest;
+pub use read_audit_log_response::ReadAuditLogResponse;
 pub use remove_raft_voter_request::RemoveRaftVoterRequest;
 pub use remove_raft_voter_response::RemoveRaftVoterResponse;
 pub use renew_delegation_token_request::RenewDelegationTokenRequest;
@@ -451,6 +455,7 @@ pub const SCHEMAS: &[Schema] = &[
     Schema { key: 21000, name: "AlterMirror", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21001, name: "DescribeMirrors", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21002, name: "DescribeTopicStorage", min: 0, max: 0, flexible_from: 0 },
+    Schema { key: 21003, name: "ReadAuditLog", min: 0, max: 0, flexible_from: 0 },
 ];
 
 /// Something to do with a message type that is chosen by its key.
@@ -535,6 +540,7 @@ pub fn with_request<R: Run>(key: i16, run: R) -> Option<R::Out> {
         21000 => run.run::<alter_mirror_request::AlterMirrorRequest>(),
         21001 => run.run::<describe_mirrors_request::DescribeMirrorsRequest>(),
         21002 => run.run::<describe_topic_storage_request::DescribeTopicStorageRequest>(),
+        21003 => run.run::<read_audit_log_request::ReadAuditLogRequest>(),
         _ => return None,
     })
 }
@@ -615,6 +621,7 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
         21000 => run.run::<alter_mirror_response::AlterMirrorResponse>(),
         21001 => run.run::<describe_mirrors_response::DescribeMirrorsResponse>(),
         21002 => run.run::<describe_topic_storage_response::DescribeTopicStorageResponse>(),
+        21003 => run.run::<read_audit_log_response::ReadAuditLogResponse>(),
         _ => return None,
     })
 }

@@ -16,6 +16,7 @@ use super::config_resource::{
 };
 use super::many_settings::{self, Named};
 use super::{Api, Context, Plan};
+use ringlog_audit::{Entry, json};
 use ringlog_base::shared_names::CORDON_KEY;
 use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_cluster::{Command, CommandError, ConfigEdit, ConfigTarget, apply_edit};
@@ -62,9 +63,8 @@ fn plan_decoded(
 fn answer(context: &Context<'_>, loggers: &[AlterConfigsResource], answers: Vec<ConfigResult>) -> Plan {
     let accepted = answers.iter().filter(|answer| answer.kind == LOGGER && answer.error.is_ok());
     let accepted: SortedSet<&Str> = accepted.map(|answer| &answer.name).collect();
-    for resource in loggers.iter().filter(|resource| accepted.contains(&resource.resource_name)) {
-        set_levels(context, &resource.configs);
-    }
+    let loggers = loggers.iter().filter(|resource| accepted.contains(&resource.resource_name));
+    let entries = Vec::from_iter(loggers.flat_map(|resource| set_levels(context, &resource.configs)));
     let response = |ConfigResult { kind, name, error, message }| AlterConfigsResourceResponse {
         error_code: error.code(),
         error_message: message,
@@ -72,7 +72,11 @@ fn answer(context: &Context<'_>, loggers: &[AlterConfigsResource], answers: Vec<
         resource_name: name,
     };
     let responses = answers.into_iter().map(response).collect();
-    context.respond(&IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses })
+    let response = IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses };
+    if entries.is_empty() {
+        return context.respond(&response);
+    }
+    Plan::Audit(entries, Box::new(move |context, ()| context.respond(&response)))
 }
 
 fn changed(
@@ -139,13 +143,15 @@ fn new_level(config: &AlterableConfig) -> (Str, Option<LogLevel>) {
     (config.name.clone(), level.and_then(LogLevel::parse))
 }
 
-fn set_levels(context: &Context<'_>, configs: &[AlterableConfig]) {
+fn set_levels(context: &Context<'_>, configs: &[AlterableConfig]) -> Vec<Entry> {
     let levels: Vec<_> = configs.iter().map(new_level).collect();
     context.node.log.change(&|all| levels.iter().for_each(|(name, level)| all.set(name, *level)));
-    for (logger, level) in levels {
+    let entries = levels.into_iter().map(|(logger, level)| {
         let level = level.map_or_else(|| "that of root".to_owned(), |level| level.to_string());
         tracing::info!(changed = %logger, to = %level, "a client has changed a log level");
-    }
+        Entry::change("set-log-level", &logger, json!({ "level": level }))
+    });
+    entries.collect()
 }
 
 fn change(

@@ -189,6 +189,12 @@ fn commands_round_trip_and_every_truncation_is_refused() {
     let mut commands = commands();
     commands.extend(mirror_commands().into_iter().map(Command::Mirror));
     commands.extend(tier_commands().into_iter().map(Command::Tier));
+    let author = crate::Author { user: "u".into(), host: "h".into() };
+    commands.extend([
+        Command::LimitReplicas { broker: NodeId(1), count: 2 },
+        Command::DeclareUsers { broker: NodeId(1), names: vec!["u".into()] },
+        Command::ForUser { author, command: Box::new(Command::BalanceLeaders) },
+    ]);
     let hex = check(commands, Command::encode, Command::decode);
     assert!(hex == include_str!("../golden/commands.hex"), "earlier builds expect other bytes than:\n{hex}");
 }

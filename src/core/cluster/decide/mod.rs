@@ -13,6 +13,7 @@ mod offline;
 mod quotas;
 mod reassign;
 mod reversal;
+mod shares;
 mod stamps;
 mod succession;
 mod tier;
@@ -32,7 +33,7 @@ use super::record::MetadataRecord;
 use super::state::{ClusterState, OWN_PRODUCER_IDS};
 use ringlog_base::memory::name_hash;
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
-use ringlog_base::{ErrorCode, PartitionIndex, SortedMap};
+use ringlog_base::{ErrorCode, NodeId, PartitionIndex, SortedMap};
 
 /// The records that carry out a command and the outcome to report once they are committed, or why the command is
 /// rejected.
@@ -54,6 +55,7 @@ fn refuse_entry<T>(state: &ClusterState, what: &str) -> Result<T, CommandError> 
 /// Decides one command. Returns the records that carry it out, and the outcome to report once they are committed. The
 /// records can always be applied, in order, to the state that they were decided on.
 #[must_use]
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, CommandOutcome) {
     let done = |records| Ok((records, CommandOutcome::Done));
     let decided = match command {
@@ -95,14 +97,17 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
             Ok(reassign::reassign(state, &moves, factor_may_change))
         }
         Command::CreateTopic { topic, validate_only } => {
-            tier::check_new_topic(state, &topic).and_then(|()| topics::create(state, topic, validate_only))
+            create_topic(state, topic).map(unless(validate_only))
         }
         Command::DeleteTopic { topic } => topics::delete(state, topic),
         Command::AddPartitions { name, count, assignment, validate_only } => {
-            let check = |topic: &crate::Topic| mirrors::check_not_mirrored(state, topic.id, "its partitions");
-            let checked = state.topic(&name).map_or(Ok(()), check);
-            checked.and_then(|()| topics::add_partitions(state, &name, count, assignment, validate_only))
+            add_partitions(state, &name, count, assignment).map(unless(validate_only))
         }
+        Command::LimitReplicas { broker, count } => {
+            done(vec![MetadataRecord::ReplicasMax { id: broker, count }])
+        }
+        Command::DeclareUsers { broker, names } => done(users::declare(state, broker, names)),
+        Command::ForUser { author, command } => shares::decide_for(state, &author, *command),
         Command::SetConfigs { target, configs } => {
             configure(state, target, |now| replace_settings(now, configs))
         }
@@ -125,6 +130,29 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::DescribeQuorum => refuse(ErrorCode::UnknownServerError, "the metadata has no quorum state"),
     };
     decided.unwrap_or_else(|refusal| (Vec::new(), CommandOutcome::Refused(refusal)))
+}
+
+/// Drops the records of a command that only asks whether it would succeed.
+fn unless(
+    validate_only: bool,
+) -> impl Fn((Vec<MetadataRecord>, CommandOutcome)) -> (Vec<MetadataRecord>, CommandOutcome) {
+    move |(records, outcome)| (if validate_only { Vec::new() } else { records }, outcome)
+}
+
+fn create_topic(state: &ClusterState, topic: crate::NewTopic) -> Decided {
+    tier::check_new_topic(state, &topic)?;
+    let (name, (records, outcome)) = (topic.name.clone(), topics::create(state, topic)?);
+    shares::check_replicas(state, &name, &records).map(|()| (records, outcome))
+}
+
+fn add_partitions(
+    state: &ClusterState,
+    name: &str,
+    count: i32,
+    assignment: Option<Vec<Vec<NodeId>>>,
+) -> Decided {
+    state.topic(name).map_or(Ok(()), |it| mirrors::check_not_mirrored(state, it.id, "its partitions"))?;
+    topics::add_partitions(state, name, count, assignment)
 }
 
 /// Replaces all settings, except those that brokers keep for themselves.

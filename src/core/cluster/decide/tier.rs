@@ -108,7 +108,7 @@ fn restore_topic(
         (i32::try_from(partitions.len()).unwrap_or(0), i16::try_from(factor).unwrap_or(1));
     let new =
         NewTopic { name, id, partitions: count, replication_factor, assignment: SortedMap::new(), configs };
-    let (mut records, _) = topics::create(state, new, false)?;
+    let (mut records, _) = topics::create(state, new)?;
     for (record, old) in records[1..].iter_mut().zip(&partitions) {
         if let MetadataRecord::Partition { entry, .. } = record {
             // Clients ignore a lower epoch than they hold, and the old cluster may have elected leaders after its snapshot.

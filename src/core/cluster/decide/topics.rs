@@ -10,7 +10,7 @@ use crate::state::ClusterState;
 use ringlog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use ringlog_base::{ErrorCode, NodeId, TopicId};
 
-pub(super) fn create(state: &ClusterState, new: NewTopic, validate_only: bool) -> Decided {
+pub(super) fn create(state: &ClusterState, new: NewTopic) -> Decided {
     if let Err(why) = check_topic_name(&new.name) {
         return refuse(ErrorCode::InvalidTopicException, why);
     }
@@ -32,9 +32,6 @@ pub(super) fn create(state: &ClusterState, new: NewTopic, validate_only: bool) -
     };
     let partitions = entries(state, replicas, 0)?;
     let topic = Topic { name: new.name.detached(), id: new.id, configs: new.configs, partitions };
-    if validate_only {
-        return Ok((Vec::new(), CommandOutcome::Created(topic)));
-    }
     let Topic { name, id, configs, partitions } = topic.clone();
     let mut records = vec![MetadataRecord::Topic { id, name, configs }];
     records.extend(partitions.into_iter().map(|entry| MetadataRecord::Partition { topic: id, entry }));
@@ -126,7 +123,6 @@ pub(super) fn add_partitions(
     name: &str,
     count: i32,
     assignment: Option<Vec<Vec<NodeId>>>,
-    validate_only: bool,
 ) -> Decided {
     let Some(topic) = state.topic(name) else {
         return refuse(ErrorCode::UnknownTopicOrPartition, "This server does not host this topic-partition.");
@@ -168,8 +164,9 @@ pub(super) fn add_partitions(
     };
     let id = topic.id;
     let entries = entries(state, lists, topic.partitions.len())?;
-    let records = entries.into_iter().map(|entry| MetadataRecord::Partition { topic: id, entry }).collect();
-    Ok((if validate_only { Vec::new() } else { records }, CommandOutcome::Done))
+    let records: Vec<_> =
+        entries.into_iter().map(|entry| MetadataRecord::Partition { topic: id, entry }).collect();
+    super::shares::check_replicas(state, name, &records).map(|()| (records, CommandOutcome::Done))
 }
 
 #[cfg(test)]
@@ -192,7 +189,7 @@ mod tests {
                 topic: id,
                 entry: PartitionEntry::new(replicas.clone(), replicas),
             });
-            assert_eq!(add_partitions(&state, name, 2, None, false).is_ok(), grows, "{name}");
+            assert_eq!(add_partitions(&state, name, 2, None).is_ok(), grows, "{name}");
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::command::{CommandOutcome, CredentialChange};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::ErrorCode;
+use ringlog_base::{NodeId, SortedSet};
 use ringlog_security::Principal;
 use ringlog_wire::Str;
 
@@ -36,6 +37,30 @@ fn remove_tokens(state: &ClusterState, user: &Principal) -> Vec<MetadataRecord> 
     let tokens =
         state.delegation_tokens().values().filter(|token| token.owner == *user || token.requester == *user);
     tokens.map(|token| MetadataRecord::RemoveToken { id: token.id.clone() }).collect()
+}
+
+/// A user that one broker's list has dropped goes at once, although the others may still have the old list.
+pub(super) fn declare(state: &ClusterState, id: NodeId, names: Vec<Str>) -> Vec<MetadataRecord> {
+    let kept: SortedSet<&Str> = names.iter().collect();
+    let dropped: SortedSet<&Str> = state.declared_users(id).iter().filter(|it| !kept.contains(it)).collect();
+    let is_dropped = |user: &Principal| user.is_user() && dropped.contains(&Str::from(user.name()));
+    let tokens =
+        state.delegation_tokens().values().filter(|it| is_dropped(&it.owner) || is_dropped(&it.requester));
+    let mut records: Vec<_> = tokens.map(|it| MetadataRecord::RemoveToken { id: it.id.clone() }).collect();
+    for name in &dropped {
+        let mechanisms = state.users().get(*name).into_iter().flat_map(|it| it.keys().copied());
+        records.extend(
+            mechanisms
+                .map(|mechanism| MetadataRecord::RemoveUserCredential { name: (*name).clone(), mechanism }),
+        );
+    }
+    for (&other, old) in state.declared_users.iter().filter(|(other, _)| **other != id) {
+        let names: Vec<Str> = old.iter().filter(|it| !dropped.contains(it)).cloned().collect();
+        records.extend((names != *old).then_some(MetadataRecord::DeclaredUsers { id: other, names }));
+    }
+    records
+        .extend((names != state.declared_users(id)).then_some(MetadataRecord::DeclaredUsers { id, names }));
+    records
 }
 
 #[cfg(test)]

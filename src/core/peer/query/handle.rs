@@ -6,6 +6,7 @@ use crate::OperatorRequest;
 use bytes::Bytes;
 use ringlog_base::{NodeId, ShardId};
 use ringlog_security::Principal;
+use ringlog_security::acl::Sight;
 use std::net::IpAddr;
 
 /// A handle to a running node. Every method blocks for a limited time, so shards must not call these methods.
@@ -18,12 +19,11 @@ pub trait NodeHandle: Send + Sync {
     /// contributes a single answer that reports the problem.
     fn ask_other_brokers(&self, query: &Query) -> Vec<Answer>;
 
-    /// Authenticates an operator who requests a web page from `address`, and checks that this user may describe the
-    /// cluster.
+    /// Authenticates a user who requests a web page from `address`, and finds out what that user may see.
     ///
     /// # Errors
     /// The reason why access is refused.
-    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<Principal, OperatorRefusal>;
+    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<(Principal, Sight), OperatorRefusal>;
 
     /// Sends Kafka protocol requests, each to the given broker or by default to this broker. Returns the response
     /// frames in the same order; `None` for a response that doesn't arrive in time.
@@ -59,8 +59,6 @@ pub enum OperatorProof {
 pub enum OperatorRefusal {
     /// The credentials are invalid. The reason is logged, but not shown to the operator.
     Unknown(&'static str),
-    /// This user may not describe the cluster.
-    Denied(Principal),
     /// The broker hasn't loaded users and ACLs yet, or has too many password checks queued.
     Unavailable,
 }

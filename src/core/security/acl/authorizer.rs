@@ -66,6 +66,21 @@ impl Authorizer<'_> {
         all.any(|(pattern, name, rules)| says(Permission::Allow, rules) && !is_denied(pattern, name))
     }
 
+    /// Whether the client may perform an operation on every resource of a type, whatever its name.
+    pub(super) fn allows_all(&self, operation: AclOperation, resource: ResourceType) -> bool {
+        let Some(acls) = self.acls.of_type(resource) else { return self.allows(operation, resource, "*") };
+        let says = |permission: Permission, rules: &AclRules| {
+            rules
+                .iter()
+                .any(|it| it.permission == permission && it.covers(operation) && it.host.matches(self.host))
+        };
+        self.patterns(acls).filter_map(Patterns::all_names).any(|rules| says(Permission::Allow, rules))
+            && !self
+                .patterns(acls)
+                .flat_map(Patterns::iter)
+                .any(|(_, _, rules)| says(Permission::Deny, rules))
+    }
+
     /// The ACLs for this client's principal, plus those for `User:*` if the principal's type is `User`. The web console
     /// without a login has another type.
     fn patterns<'a>(&self, acls: &'a TypeAcls) -> impl Iterator<Item = &'a Patterns<AclRules>> {

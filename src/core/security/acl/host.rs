@@ -47,6 +47,12 @@ impl AclHost {
         &self.text
     }
 
+    /// Whether the ACL can apply to any client. A host name can't.
+    #[must_use]
+    pub fn can_match(&self) -> bool {
+        self.addresses != Addresses::None
+    }
+
     /// Whether the ACL applies to a client with this address.
     pub(super) fn matches(&self, client: &str) -> bool {
         let Addresses::Range(range, bits) = self.addresses else { return self.addresses == Addresses::All };

@@ -6,6 +6,7 @@ mod authorizer;
 mod binding;
 mod host;
 mod index;
+mod sight;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -14,4 +15,5 @@ pub use authorizer::Authorizer;
 pub use binding::{AclBinding, AclFilter, CLUSTER_NAME, PatternFilter};
 pub use host::AclHost;
 pub use index::AclIndex;
+pub use sight::Sight;
 pub use types::{AclOperation, PatternType, Permission, ResourceType};

@@ -84,6 +84,7 @@ mod tests {
         fn send(&mut self, message: &str) -> SaslOutcome {
             let (users, tokens) = (Users::new(), self.issuer.verifier());
             let context = LoginContext {
+                is_barred: &|_| false,
                 users: &users,
                 tokens: Some(&tokens),
                 delegation_tokens: None,

@@ -253,6 +253,7 @@ mod tests {
         let mut next = Some(ClientExchange::begin(login, [1; 32]));
         while let Some((exchange, message)) = next {
             let context = LoginContext {
+                is_barred: &|_| false,
                 users,
                 tokens: None,
                 delegation_tokens: None,

@@ -218,7 +218,15 @@ mod tests {
 
     fn context<'a>(users: &'a Users, delegation_tokens: Option<IssuedTokens<'a>>) -> LoginContext<'a> {
         let (random, now) = ([0; 32], Duration::ZERO);
-        LoginContext { users, tokens: None, delegation_tokens, random, now, wall_ms: 1000 }
+        LoginContext {
+            users,
+            is_barred: &|_| false,
+            tokens: None,
+            delegation_tokens,
+            random,
+            now,
+            wall_ms: 1000,
+        }
     }
 
     fn begin(users: &Users, first: &str) -> Result<(ScramExchange, Bytes), Refusal> {

@@ -69,6 +69,8 @@ pub enum SaslOutcome {
 /// What a client's message is checked against.
 pub struct LoginContext<'a> {
     pub users: &'a Users,
+    /// Whether a user may log in only on other listeners.
+    pub is_barred: &'a dyn Fn(&str) -> bool,
     /// `None` if the listener doesn't accept bearer tokens.
     pub tokens: Option<&'a TokenVerifier>,
     /// `None` if there are no delegation tokens.
@@ -238,7 +240,7 @@ impl SaslSession {
 
     /// Processes the client's next message for the selected mechanism.
     pub fn take(&mut self, message: &[u8], context: &LoginContext<'_>) -> SaslStep {
-        let LoginContext { users, random, now, .. } = *context;
+        let LoginContext { random, now, .. } = *context;
         let (exchange, bare) = match std::mem::replace(&mut self.phase, Phase::Over) {
             Phase::Exchange { exchange, bare } => (exchange, bare),
             other => {
@@ -250,7 +252,8 @@ impl SaslSession {
             Exchange::MechanismChanged => SaslOutcome::Ended,
             Exchange::Plain => {
                 let login = PlainLogin::read(message);
-                self.set_account(login.as_ref().ok().map(|login| Account::new(&login.user, false)), users);
+                let users = self
+                    .set_account(login.as_ref().ok().map(|login| Account::new(&login.user, false)), context);
                 match login.map(|login| login.check(users)) {
                     Ok(Some(check)) => return SaslStep::CheckPassword(check),
                     Ok(None) => self.refuse(wrong_password(), SaslMechanism::Plain),
@@ -258,7 +261,8 @@ impl SaslSession {
                 }
             }
             Exchange::Scram(mechanism) => {
-                self.set_account(named_account(message), users);
+                let context =
+                    &LoginContext { users: self.set_account(named_account(message), context), ..*context };
                 let nonce = BASE64_STANDARD.encode(random);
                 match ScramExchange::begin(mechanism, message, context, &nonce) {
                     Ok((next, challenge)) => {
@@ -280,9 +284,14 @@ impl SaslSession {
         SaslStep::Outcome(outcome)
     }
 
-    fn set_account(&mut self, account: Option<Account>, users: &Users) {
+    /// Returns the users among which to look for the account. A barred user is treated like one that doesn't exist.
+    fn set_account<'a>(&mut self, account: Option<Account>, context: &LoginContext<'a>) -> &'a Users {
+        static NONE: Users = Users::new();
+        let is_barred = matches!(&account, Some(Account::User(name)) if (context.is_barred)(name));
+        let users = if is_barred { &NONE } else { context.users };
         self.is_unknown_user = matches!(&account, Some(Account::User(name)) if !users.contains_key(name));
         self.account = account;
+        users
     }
 
     fn take_token(&mut self, message: &[u8], bare: bool, context: &LoginContext<'_>) -> SaslOutcome {
@@ -382,6 +391,15 @@ impl SaslSession {
         }
     }
 
+    /// The principal of the user that the client has named, if that user exists. Another name may be a mistyped password.
+    #[must_use]
+    pub fn tried_user(&self) -> Option<String> {
+        match &self.account {
+            Some(Account::User(name)) if !self.is_unknown_user => Some(Principal::user(name).to_string()),
+            _ => None,
+        }
+    }
+
     /// The client's identity, once it has authenticated.
     #[must_use]
     pub fn principal(&self) -> Option<Principal> {
@@ -423,6 +441,7 @@ mod tests {
     fn send(session: &mut SaslSession, message: &str, now: Duration) -> SaslOutcome {
         let context = LoginContext {
             users: &users(),
+            is_barred: &|_| false,
             tokens: None,
             delegation_tokens: None,
             random: [7; 32],

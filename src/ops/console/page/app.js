@@ -2,6 +2,7 @@
 import { accessPage } from "./access.js";
 import { brokerPage } from "./broker.js";
 import { clusterPage } from "./cluster.js";
+import { get, signOut } from "./data.js";
 import { h, setText } from "./dom.js";
 import { findingsPage, onFindings, watchFindings } from "./findings.js";
 import { groupPage, groupsPage } from "./groups.js";
@@ -78,4 +79,20 @@ theme.addEventListener("click", () => {
 
 applyTheme(localStorage.getItem("theme"));
 show();
-watchFindings(document.getElementById("banner"));
+
+// The menu has only the pages that can show the user something.
+get("me").then((me) => {
+  const [user, button] = ["user", "sign-out"].map((id) => document.getElementById(id));
+  setText(user, me.user?.replace(/^User:/, "") ?? "");
+  user.hidden = !me.user;
+  button.hidden = !me.can_sign_out;
+  button.addEventListener("click", async () => {
+    if (await signOut()) location.replace("/sign-out");
+  });
+  if (me.sees_everything) watchFindings(document.getElementById("banner"));
+  const hidden = [
+    ...me.sees_everything ? [] : ["requests", "findings"],
+    ...me.sees_cluster ? [] : ["moves", "mirrors", "access", "quotas"],
+  ];
+  for (const [page, link] of links) link.hidden = hidden.includes(page);
+}, () => watchFindings(document.getElementById("banner")));

@@ -62,3 +62,13 @@ export function watchTraffic(update, isShown) {
 }
 
 export const [BYTES_IN, RECORDS_IN, BYTES_OUT] = [0, 1, 2];
+
+/** Makes the browser forget its password. Only this kind of request can replace the one that it has stored. */
+export function signOut() {
+  const request = new XMLHttpRequest();
+  request.open("GET", "/sign-out", true, "signed-out", "x");
+  return new Promise((resolve) => {
+    request.onloadend = () => resolve(request.status === 200);
+    request.send();
+  });
+}

@@ -6,7 +6,9 @@ use super::trust::TrustStore;
 use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use ringlog_base::ClientTls;
 use rustls::Error;
+use rustls::SupportedProtocolVersion;
 use rustls::client::{ClientConfig, verify_server_name};
+use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
 use std::sync::Arc;
 use webpki::KeyUsage;
@@ -47,14 +49,46 @@ impl TlsClientConfig {
     /// # Errors
     /// A message for the operator that says which certificate or key is invalid.
     pub fn new(sources: &TlsClientSources) -> Result<Self, String> {
-        let (provider, trust) = (provider(), TrustStore::read(sources.trust_store)?);
+        Self::with_versions(sources, rustls::DEFAULT_VERSIONS)
+    }
+
+    /// Like `new`, for a client that refuses TLS 1.2.
+    ///
+    /// # Errors
+    /// As for `new`.
+    pub fn only_tls_1_3(sources: &TlsClientSources) -> Result<Self, String> {
+        Self::with_versions(sources, &[&rustls::version::TLS13])
+    }
+
+    fn with_versions(
+        sources: &TlsClientSources,
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> Result<Self, String> {
+        let rule = ServerRule {
+            trust: TrustStore::read(sources.trust_store)?,
+            verifies_host: sources.verifies_host,
+        };
+        Self::build(rule, sources.key_store, versions)
+    }
+
+    pub(crate) fn trusting(certificates: Vec<CertificateDer<'static>>) -> Result<Self, String> {
+        let rule =
+            ServerRule { trust: TrustStore::of(certificates, "the trust store")?, verifies_host: true };
+        Self::build(rule, None, rustls::DEFAULT_VERSIONS)
+    }
+
+    fn build(
+        rule: ServerRule,
+        key_store: Option<&KeyStore>,
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> Result<Self, String> {
+        let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider);
-        let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let rule = ServerRule { trust, verifies_host: sources.verifies_host };
+        let builder = builder.with_protocol_versions(versions).map_err(|error| error.to_string())?;
         let builder =
             builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { rule, algorithms }));
-        let config = match sources.key_store {
+        let config = match key_store {
             None => builder.with_no_client_auth(),
             Some(key_store) => builder.with_client_cert_resolver(key_store.resolver()?),
         };

@@ -13,7 +13,7 @@ use super::key_stores::KeyStore;
 use super::refusals::refusal;
 use super::verifier::{CertificateRule, PeerCertificate};
 use super::version_1::{OverOriginal, Upgraded};
-use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 use rustls::{DistinguishedName, Error, RootCertStore};
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
 
@@ -50,16 +50,6 @@ fn is_authority(certificate: &CertificateDer<'_>) -> bool {
         .is_ok_and(|fields| fields.is_ca || (fields.is_version_1 && fields.is_self_issued()))
 }
 
-/// Whether an entry of a trust store may vouch for the server `host`: a CA, or the server's own certificate. The
-/// certificate of a single client must not become a root, because its owner could then pose as the server.
-pub(in crate::net) fn may_vouch_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let names_host = |parsed: EndEntityCert<'_>| {
-        let host = ServerName::try_from(host.trim_matches(['[', ']']));
-        host.is_ok_and(|host| parsed.verify_is_valid_for_subject_name(&host).is_ok())
-    };
-    is_authority(certificate) || EndEntityCert::try_from(certificate).is_ok_and(names_host)
-}
-
 /// The names of the version 1 certificates that aren't roots. Each may be meant as an intermediate CA, or be the
 /// certificate of a single peer. Only the operator knows.
 fn version_1_non_roots(certificates: &[CertificateDer<'_>]) -> Vec<String> {
@@ -73,19 +63,23 @@ fn version_1_non_roots(certificates: &[CertificateDer<'_>]) -> Vec<String> {
 
 impl TrustStore {
     pub(super) fn read(trust_store: &KeyStore) -> Result<Self, String> {
-        let (certificates, mut authorities) = (trust_store.trusted()?, RootCertStore::empty());
+        Self::of(trust_store.trusted()?, trust_store.name())
+    }
+
+    pub(super) fn of(certificates: Vec<CertificateDer<'static>>, name: &str) -> Result<Self, String> {
+        let mut authorities = RootCertStore::empty();
         for certificate in &certificates {
             let is_valid = match is_authority(certificate) {
                 true => authorities.add(certificate.clone()).is_ok(),
                 false => CertificateFields::read(certificate).is_ok(),
             };
             if !is_valid {
-                return Err(trust_store.problem("a certificate is damaged"));
+                return Err(format!("{name}: a certificate is damaged"));
             }
         }
         if let names @ [first, ..] = &version_1_non_roots(&certificates)[..] {
             tracing::warn!(
-                store = trust_store.name(),
+                store = name,
                 count = names.len(),
                 first,
                 "certificates of X.509 version 1 can't be intermediate authorities, so what they have signed is \

@@ -57,7 +57,10 @@ pub(crate) async fn run(session: &mut Session, command: &AclCommand) -> Result<R
             flags.keep_applying(&mut acls);
             Ok(Report::default().table(table(&acls)))
         }
-        AclCommand::Add { acls, .. } => add(session, &acls.new_acls().map_err(mistake)?).await,
+        AclCommand::Add { acls, .. } => {
+            let acls = acls.new_acls().map_err(mistake)?.into_iter().map(Acl::tidied);
+            add(session, &acls.collect::<Result<Vec<_>, _>>().map_err(|why| mistake(&why))?).await
+        }
         AclCommand::Remove { acls, confirm, .. } => remove(session, acls, confirm).await,
     }
 }

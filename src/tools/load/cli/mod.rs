@@ -93,7 +93,7 @@ fn job_of(invocation: &Invocation) -> Result<Job, Failure> {
 fn job_file(name: &str, flags: &JobSettings, overrides: &[String]) -> Result<Job, Failure> {
     let text = match builtin(name) {
         Some(job) => job.text.to_owned(),
-        None => read(name).map_err(|error| {
+        None => ringlog_rt::read_text(name).map_err(|error| {
             let known: Vec<&str> = BUILTIN.iter().map(|job| job.name).collect();
             let hint = format!(
                 "give the path of a file, or the name of one of the built-in jobs: {}",
@@ -103,11 +103,6 @@ fn job_file(name: &str, flags: &JobSettings, overrides: &[String]) -> Result<Job
         })?,
     };
     Job::parse(name, &text, flags, overrides).map_err(|problems| Failure::usage(&problems))
-}
-
-#[expect(clippy::disallowed_methods, reason = "files are read before and after a run, by no shard")]
-fn read(path: &str) -> std::io::Result<String> {
-    std::fs::read_to_string(path)
 }
 
 fn jobs(invocation: &Invocation) -> Result<Exit, Failure> {

@@ -265,9 +265,8 @@ impl RunOutcome {
     ///
     /// # Errors
     /// The file can't be read, or isn't an outcome in the current format.
-    #[expect(clippy::disallowed_methods, reason = "files are read before a run, not by a shard")]
     pub fn read(path: &str) -> Result<RunOutcome, OutcomeError> {
-        let text = std::fs::read_to_string(path).map_err(|error| {
+        let text = ringlog_rt::read_text(path).map_err(|error| {
             OutcomeError(format!("{path}: {error}; give a JSON file that --out has written"))
         })?;
         let outcome: RunOutcome = serde_json::from_str(&text).map_err(|error| {

@@ -136,7 +136,7 @@ impl State {
             // because only those are proposed outside of commands.
             let expected = entry.members.is_some() || !self.controller.has_pending();
             assert!(expected, "the active controller has applied its own entries already");
-            records.iter().for_each(|record| self.cluster.apply(record));
+            records.iter().for_each(|record| self.apply(record));
         }
         self.index = entry.index;
         Ok((records, decisions.unwrap_or_default()))

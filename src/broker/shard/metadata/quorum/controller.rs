@@ -484,7 +484,7 @@ impl State {
                 room = room.saturating_sub(records.len());
                 for record in &records {
                     earlier.note(&self.cluster, record);
-                    self.cluster.apply(record);
+                    self.apply(record);
                 }
                 all.extend(records);
                 outcomes.push(outcome);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 /// Interval between checks of the files, for each MiB of the log. So the checks of a large cluster cost no more in an hour.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const ERASE_PAUSE: Duration = Duration::from_secs(1);
 
 impl MetadataQuorum {
     /// Performs the writes of the quorum's state machine, one after the other.
@@ -30,7 +31,7 @@ impl MetadataQuorum {
                         return self.node.route(out);
                     }
                 }
-                self.compact(&mut out);
+                self.compact(false, &mut out);
                 self.node.route(out);
             }
         }
@@ -45,15 +46,25 @@ impl MetadataQuorum {
             self.node.world().sleep(CHECK_INTERVAL * mib.max(1)).await;
             for name in METADATA_FILES {
                 if log.find_damage(name, is_replaced).await || log.has_outdated_dir() {
-                    self.node.with_outbox(|out| self.compact(out));
+                    self.node.with_outbox(|out| self.compact(false, out));
                 }
             }
         }
     }
 
-    /// Triggers a rewrite of the metadata log if it is long or damaged. The new log starts with a snapshot.
-    fn compact(self: &Rc<Self>, out: &mut Outbox) {
-        let snapshot = self.state.borrow().begin_compaction();
+    /// Has the log rewritten soon after a secret was deleted. A long log waits longer, so that many changes share a rewrite.
+    pub(super) async fn erase_task(self: Rc<Self>, log: Rc<MetadataLog>) {
+        while self.has_voter() {
+            self.signals.committed.until(|| self.state.borrow().has_dropped_secret).await;
+            let mib = u32::try_from(log.size_bytes() >> 20).unwrap_or(u32::MAX);
+            self.node.world().sleep(ERASE_PAUSE * mib.max(1)).await;
+            self.node.with_outbox(|out| self.compact(true, out));
+        }
+    }
+
+    /// Triggers a rewrite of the metadata log if it is long or damaged, or if it `erases` a secret. The new log starts with a snapshot.
+    fn compact(self: &Rc<Self>, erases: bool, out: &mut Outbox) {
+        let snapshot = self.state.borrow_mut().begin_compaction(erases);
         if let Some((upto, data)) = snapshot {
             self.step(QuorumInput::Compact { upto, data }, out);
         }
@@ -61,13 +72,20 @@ impl MetadataQuorum {
 }
 
 impl State {
+    pub(super) fn apply(&mut self, record: &ringlog_cluster::MetadataRecord) {
+        self.has_dropped_secret |= self.cluster.drops_secret(record);
+        self.cluster.apply(record);
+    }
+
     /// Returns the snapshot for the new log, if the log should be rewritten now.
-    fn begin_compaction(&self) -> Option<(u64, Bytes)> {
+    fn begin_compaction(&mut self, erases: bool) -> Option<(u64, Bytes)> {
         if self.controller.has_pending() || self.index == 0 {
             return None;
         }
         // While a node becomes a voter, it may have applied entries from other nodes that its own log doesn't have yet.
         let voter = self.voter.as_ref().filter(|voter| voter.machine().applied() >= self.index)?;
-        voter.log().begin_compaction().then(|| (self.index, self.cluster.encode()))
+        voter.log().begin_compaction(erases && self.has_dropped_secret).then_some(())?;
+        self.has_dropped_secret = false;
+        Some((self.index, self.cluster.encode()))
     }
 }

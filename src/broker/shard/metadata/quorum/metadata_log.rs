@@ -133,10 +133,10 @@ impl MetadataLog {
             && self.node.world().mono() >= self.rewritten_at.get() + CATCH_UP_PAUSE
     }
 
-    /// Returns whether the metadata log should be rewritten now, because it is long, damaged or outdated somewhere. If so, the
-    /// caller must write a snapshot.
-    pub(super) fn begin_compaction(&self) -> bool {
-        (self.current().any(LogFiles::needs_rewrite) || self.has_outdated_dir())
+    /// Returns whether the metadata log should be rewritten now, because it is long, damaged, outdated somewhere or `is_wanted`. If so,
+    /// the caller must write a snapshot.
+    pub(super) fn begin_compaction(&self, is_wanted: bool) -> bool {
+        (is_wanted || self.current().any(LogFiles::needs_rewrite) || self.has_outdated_dir())
             && !self.is_compacting.replace(true)
     }
 

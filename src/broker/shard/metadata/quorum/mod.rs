@@ -84,6 +84,8 @@ struct State {
     cluster: ClusterState,
     /// The last entry of the log that is committed and applied here.
     index: u64,
+    /// The log may have a password or a key that the metadata no longer has.
+    has_dropped_secret: bool,
     role: QuorumRole,
     /// The last leader of the quorum that this process has known.
     last_leader: Option<NodeId>,
@@ -146,6 +148,7 @@ impl MetadataQuorum {
         let state = State {
             cluster: ClusterState::new(node.cluster_id()),
             index: 0,
+            has_dropped_secret: false,
             role: QuorumRole::default(),
 
             last_leader: None,

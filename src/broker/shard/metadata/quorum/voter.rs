@@ -126,6 +126,7 @@ impl MetadataQuorum {
     pub(super) fn start_voter(self: &Rc<Self>, log: Rc<MetadataLog>) {
         let world = self.node.world();
         world.spawn(self.clone().write_task(log.clone()));
+        world.spawn(self.clone().erase_task(log.clone()));
         world.spawn(self.clone().check_log_task(log));
         if self.node.conf().cluster.has_peers() {
             self.step_in_task(QuorumInput::ClusterMayExist(true));

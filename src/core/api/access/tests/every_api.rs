@@ -393,6 +393,9 @@ const ADMIN: &[Row] = &[
         client.0.configure("t", "remote.storage.enable", "true");
         length(&client.ask::<DescribeTopicStorageResponse>(&DescribeTopicStorageRequest::default()).topics)
     }),
+    (21_003, CLUSTER, |client| {
+        client.ask::<ReadAuditLogResponse>(&ReadAuditLogRequest::default()).error_code
+    }),
 ];
 
 /// A broker with the topic `t`, the group `g` and the transactional ID `x`.

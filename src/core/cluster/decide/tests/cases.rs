@@ -5,6 +5,7 @@ use crate::{ElectionResult, IsrChange, LastRun, NO_LEADER, PartitionEntry, Reass
 use ringlog_base::{PartitionEpoch, TopicPartition};
 use ringlog_wire::Str;
 
+mod authors;
 mod disks;
 mod succession;
 

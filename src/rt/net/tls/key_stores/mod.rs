@@ -165,6 +165,28 @@ impl KeyStore {
         Some((i64::try_from(begin.as_secs()).ok()?, i64::try_from(end.as_secs()).ok()?))
     }
 
+    /// Whether this key store's certificate is valid for a host, by the rule of current clients.
+    #[must_use]
+    pub fn names_host(&self, host: &str) -> bool {
+        let check = || {
+            let (own, host) = (self.certified_key().ok()?, host.trim_matches(['[', ']']).try_into().ok()?);
+            webpki::EndEntityCert::try_from(own.cert.first()?)
+                .ok()?
+                .verify_is_valid_for_subject_name(&host)
+                .ok()
+        };
+        check().is_some()
+    }
+
+    /// The authorities that this machine trusts, as a trust store. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
+    #[must_use]
+    pub fn of_machine() -> Self {
+        let mut all = rustls_native_certs::load_native_certs().certs;
+        all.retain(|it| super::trust::TrustStore::of(vec![it.clone()], "this machine").is_ok());
+        let pem = String::from_iter(all.iter().map(|it| pem::write("CERTIFICATE", it)));
+        KeyStore::from_bytes("this machine's certificate authorities", pem.into_bytes())
+    }
+
     /// The path or the setting from which the key store comes.
     pub(super) fn name(&self) -> &str {
         self.settings.source.name()

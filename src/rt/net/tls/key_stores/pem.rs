@@ -43,7 +43,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 
 /// Reads all keys and certificates. Text between the sections, and sections of other kinds, are skipped.
 pub(super) fn read(bytes: &[u8]) -> Result<Entries, KeyStoreError> {
-    let (text, mut entries) = (String::from_utf8_lossy(bytes), Entries::default());
+    let (text, mut entries) = (ringlog_conf::text::decode(bytes), Entries::default());
     for (label, body) in sections(&text)? {
         let key = match label {
             "CERTIFICATE" | "X509 CERTIFICATE" => {
@@ -77,7 +77,6 @@ fn unless_rejected(der: &[u8]) -> der::Result<Option<CertificateDer<'static>>> {
 
 /// The label and the body of each section.
 fn sections(text: &str) -> Result<Vec<(&str, &str)>, KeyStoreError> {
-    let text = text.trim_start_matches('\u{feff}');
     let (mut rest, mut found) = (text, Vec::new());
     while let Some((_, after)) = rest.split_once(BEGIN) {
         rest = after;

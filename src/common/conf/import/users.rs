@@ -1,0 +1,133 @@
+//! The users in the JAAS configurations of Kafka's variables. As in Kafka, each may log in only on the listeners with PLAIN
+//! whose configuration names it.
+
+use super::super::initial::{InitialUser, LISTENERS_KEY, USERS_KEY, write_users};
+use super::super::jaas::{LoginModule, PLAIN_MODULE, SCRAM_MODULE};
+use super::super::layers::{LISTENER_PREFIX, NO_REFERENCES, has_reference};
+use super::super::listeners::SecurityProtocol;
+use super::Import;
+use super::cluster::parts;
+use super::variables::{ReadFile, asks_for_security};
+use ringlog_base::SortedMap;
+
+const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
+/// The login modules whose mechanisms Ringlog has.
+const LOGIN_MODULES: [&str; 3] =
+    [PLAIN_MODULE, SCRAM_MODULE, "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"];
+/// Parts of Java's options that sound like security, but don't concern the broker's clients.
+const HARMLESS_OPTIONS: [&str; 3] = ["jmxremote", "-Dzookeeper.", "-Djava.security.egd"];
+
+/// A login module of the broker.
+struct Declaration<'a> {
+    /// The name that has brought it.
+    origin: &'a str,
+    /// The listener that it is meant for, in lower case.
+    listener: Option<String>,
+    module: LoginModule,
+}
+
+impl<'a> Import<'a> {
+    fn parse_jaas(&self, origin: &str, text: &str) -> Vec<LoginModule> {
+        LoginModule::parse_all(text).unwrap_or_else(|why| {
+            self.refuse(origin, &format!("its JAAS configuration is invalid: {why}"));
+            Vec::new()
+        })
+    }
+
+    /// The modules for clients' listeners. Those of variables come before those of the file.
+    fn declarations(&mut self, read: ReadFile<'_>) -> Vec<Declaration<'a>> {
+        let mut all = Vec::new();
+        for (origin, text) in self.kafka.iter().filter(|(name, _)| name.ends_with("sasl.jaas.config")) {
+            let listener = origin.strip_prefix(LISTENER_PREFIX).and_then(|it| it.split('.').next());
+            let declare = |module| Declaration { origin, listener: listener.map(str::to_owned), module };
+            all.extend(self.parse_jaas(origin, text).into_iter().map(declare));
+            self.done.push(origin);
+        }
+        for option in
+            self.peek("opts").unwrap_or_default().split_whitespace().map(|it| it.replace(['"', '\''], ""))
+        {
+            let is_harmless = HARMLESS_OPTIONS.iter().any(|it| option.contains(it));
+            match option.strip_prefix(JAAS_OPTION).map(|path| read(path.trim_start_matches('='))) {
+                Some(Ok(text)) => {
+                    all.extend(self.parse_jaas("opts", &text).into_iter().filter_map(|module| {
+                        let listener = match module.section.as_deref()? {
+                            "KafkaServer" => None,
+                            other => Some(other.strip_suffix(".KafkaServer")?.to_lowercase()),
+                        };
+                        Some(Declaration { origin: "opts", listener, module })
+                    }));
+                    self.done.push("opts");
+                }
+                Some(Err(why)) => {
+                    self.refuse("opts", &format!("the JAAS file can't be read ({why}); correct its path"))
+                }
+                None if !is_harmless && asks_for_security(option.split('=').next().unwrap_or_default()) => {
+                    self.refuse("opts", "Java's options for security have no effect here; remove them, except for the JAAS file");
+                }
+                None => {}
+            }
+        }
+        all.retain(|it| {
+            !it.listener.as_ref().is_some_and(|it| self.is_of_controllers(&format!("{LISTENER_PREFIX}{it}.")))
+        });
+        all
+    }
+
+    /// The names of the listeners with SASL, each with whether it has PLAIN.
+    fn sasl_listeners(&self) -> Vec<(String, bool)> {
+        let listeners = parts(self.settings.get("listeners").map_or("", String::as_str));
+        let names = listeners.filter_map(|it| Some(it.split_once("://")?.0));
+        let with_plain = |name: &str| {
+            let own = self.peek(&format!("{LISTENER_PREFIX}{}.sasl.enabled.mechanisms", name.to_lowercase()));
+            let mechanisms = own.or(self.peek("sasl.enabled.mechanisms")).unwrap_or("PLAIN");
+            (name.to_owned(), parts(mechanisms).any(|it| it.eq_ignore_ascii_case("PLAIN")))
+        };
+        names.filter(|it| self.protocol(it).is_some_and(SecurityProtocol::has_sasl)).map(with_plain).collect()
+    }
+
+    pub(super) fn users(&mut self, read: ReadFile<'_>) {
+        let (all, listeners) = (self.declarations(read), self.sasl_listeners());
+        let mut users = SortedMap::<&str, (&str, Vec<&str>)>::new();
+        for (listener, _) in listeners.iter().filter(|(_, has_plain)| *has_plain) {
+            let find = |wanted| all.iter().find(|it| it.module.name == PLAIN_MODULE && it.listener == wanted);
+            let Some(Declaration { origin, module, .. }) =
+                find(Some(listener.to_lowercase())).or_else(|| find(None))
+            else {
+                continue;
+            };
+            for (name, password) in module.users() {
+                let (known, places) = users.entry(name).or_insert((password, Vec::new()));
+                places.push(listener);
+                if *known != password {
+                    self.refuse(
+                        origin,
+                        "a user has one password here; give it the same on all listeners, or another name",
+                    );
+                }
+            }
+        }
+        for Declaration { origin, module, .. } in &all {
+            if !LOGIN_MODULES.contains(&module.name.as_str()) {
+                self.refuse(
+                    origin,
+                    "its login module can't be loaded; use Kafka's module for PLAIN, SCRAM or OAUTHBEARER",
+                );
+            } else if module.users().any(|(_, password)| has_reference(origin, password)) {
+                self.refuse(origin, NO_REFERENCES);
+            } else if module.users().any(|(name, _)| !users.contains_key(name)) {
+                let why = "as in Kafka, only the module of PLAIN declares users, for listeners with PLAIN";
+                self.missing.push(format!("{origin} in part: {why}; RINGLOG_INITIAL_USERS declares others"));
+            }
+        }
+        let pair = |name: &str, text: &str| InitialUser { name: name.to_owned(), password: text.to_owned() };
+        let limited = users.iter().filter(|(_, (_, places))| places.len() < listeners.len());
+        let places =
+            Vec::from_iter(limited.flat_map(|(name, (_, places))| places.iter().map(|it| pair(name, it))));
+        let passwords = Vec::from_iter(users.iter().map(|(name, (password, _))| pair(name, password)));
+        for (key, pairs) in
+            [(USERS_KEY, passwords), (LISTENERS_KEY, places)].iter().filter(|it| !it.1.is_empty())
+        {
+            self.set(key, write_users(pairs));
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Files that people write. Every reader decodes them here.
+
+use std::borrow::Cow;
+
+/// The text of a file: UTF-8, or what its byte order mark says. Other bytes become U+FFFD, so that they may stand in comments.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(bytes).0
+}
+
+/// Refuses a value that `decode` couldn't decode, or that comes from UTF-16 without a byte order mark.
+///
+/// # Errors
+/// A message for the user.
+pub fn check(text: &str) -> Result<&str, &'static str> {
+    if text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        Err("isn't UTF-8 text; save the file as UTF-8")
+    } else {
+        Ok(text)
+    }
+}
+
+/// The password in a file: its only line that isn't blank.
+///
+/// # Errors
+/// A message for the user.
+pub fn password(bytes: &[u8]) -> Result<String, &'static str> {
+    match Vec::from_iter(check(&decode(bytes))?.lines().filter(|line| !line.trim().is_empty()))[..] {
+        [] => Err("has no password"),
+        [line] => Ok(line.to_owned()),
+        _ => Err("has several lines, and must have only the password"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_what_an_editor_shows() {
+        let utf_16: Vec<u8> = "\u{feff}pä ss\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in
+            ["pä ss".as_bytes(), "\u{feff}pä ss\r\n\r\n".as_bytes(), "\npä ss\n \n".as_bytes(), &utf_16]
+        {
+            assert_eq!(password(file).as_deref(), Ok("pä ss"));
+        }
+        for file in [&b"\n"[..], b"p\xe4ss", b"# note\npass\n", &utf_16[2..]] {
+            assert!(password(file).is_err());
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Which user stands behind some of the metadata. Only users with limited rights are recorded: they get shares of the common
+//! limits, and the broker does for them only what they may do themselves (`docs/security.md`).
+
+use crate::{ClusterState, MetadataRecord};
+use ringlog_base::{SortedMap, TopicId};
+use ringlog_wire::Str;
+
+/// What can have an author.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Authored {
+    /// A topic's replicas.
+    Topic(TopicId),
+    /// A group's place among those with settings.
+    GroupSettings(Str),
+    /// A group's settings for dead letters.
+    Letters(Str),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Author {
+    /// A principal.
+    pub user: Str,
+    pub host: Str,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Authors {
+    /// Each with the amount that it counts as.
+    all: SortedMap<Authored, (Author, u64)>,
+    /// Each user's replicas, and groups with settings.
+    totals: SortedMap<Str, [u64; 2]>,
+}
+
+impl Authored {
+    fn total_index(&self) -> usize {
+        usize::from(!matches!(self, Authored::Topic(_)))
+    }
+}
+
+impl Authors {
+    pub(crate) fn get(&self, subject: &Authored) -> Option<&(Author, u64)> {
+        self.all.get(subject)
+    }
+
+    /// How much a user has of the limit that a subject counts towards.
+    pub(crate) fn total(&self, user: &str, like: &Authored) -> u64 {
+        self.totals.get(user).map_or(0, |it| it[like.total_index()])
+    }
+
+    pub(crate) fn set(&mut self, subject: &Authored, author: &Author, amount: u64) {
+        self.remove(subject);
+        if amount > 0 {
+            self.totals.entry(author.user.clone()).or_default()[subject.total_index()] += amount;
+        }
+        self.all.insert(subject.clone(), (author.clone(), amount));
+    }
+
+    pub(crate) fn remove(&mut self, subject: &Authored) {
+        if let Some((Author { user, .. }, amount)) = self.all.remove(subject)
+            && let Some(total) = self.totals.get_mut(&user)
+        {
+            total[subject.total_index()] -= amount;
+            if *total == [0, 0] {
+                self.totals.remove(&user);
+            }
+        }
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = MetadataRecord> {
+        let all = self.all.clone().into_iter();
+        all.map(|(subject, (author, amount))| MetadataRecord::Author { subject, author, amount })
+    }
+}
+
+impl ClusterState {
+    /// The user with whose rights a group's dead letters are written. `None` if that user's rights have no limit.
+    #[must_use]
+    pub fn author_of_letters(&self, group: &Str) -> Option<&Author> {
+        self.authors.get(&Authored::Letters(group.clone())).map(|(author, _)| author)
+    }
+
+    /// Whether new settings of a group change where its dead letters go, or what they have.
+    pub(crate) fn changes_letters(&self, group: &Str, new: &SortedMap<String, String>) -> bool {
+        let differs =
+            |key: &&str| self.group_configs().get(group).and_then(|it| it.get(*key)) != new.get(*key);
+        [ringlog_conf::share::LETTER_TOPIC_KEY, ringlog_conf::share::LETTER_COPY_KEY].iter().any(differs)
+    }
+}

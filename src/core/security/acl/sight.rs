@@ -1,0 +1,75 @@
+//! What one user may see, as a value of its own for the threads that build pages.
+
+use super::{AclFilter, AclIndex, AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
+use crate::Principal;
+use ringlog_conf::AuthorizerSettings;
+use std::sync::Arc;
+
+#[derive(Debug, PartialEq, Eq)]
+struct Rights {
+    settings: AuthorizerSettings,
+    acls: AclIndex,
+    principal: Principal,
+    host: String,
+}
+
+/// The default sees everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sight(Option<Arc<Rights>>);
+
+impl Sight {
+    /// A user with Alter on the cluster sees everything, because it could grant itself that.
+    #[must_use]
+    pub fn of(user: &Authorizer<'_>) -> Self {
+        let Authorizer { settings, acls: all, principal, host } = *user;
+        let of_cluster = |operation| user.allows(operation, ResourceType::Cluster, CLUSTER_NAME);
+        let named = [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId];
+        let describes_all = || named.into_iter().all(|it| user.allows_all(AclOperation::Describe, it));
+        if of_cluster(AclOperation::Alter) || of_cluster(AclOperation::Describe) && describes_all() {
+            return Sight::default();
+        }
+        // The ACLs of others matter only if they end the access that everybody has without any.
+        let principals = if settings.allow_without_acls {
+            vec![None]
+        } else {
+            vec![Some(principal.as_str()), Some("User:*")]
+        };
+        let mut acls = AclIndex::default();
+        for principal in principals {
+            let filter = AclFilter { principal: principal.map(Into::into), ..AclFilter::default() };
+            all.select(&filter).for_each(|acl| _ = acls.insert(&acl));
+        }
+        Sight(Some(Arc::new(Rights {
+            settings: settings.clone(),
+            acls,
+            principal: principal.clone(),
+            host: host.to_owned(),
+        })))
+    }
+
+    #[must_use]
+    pub fn has_everything(&self) -> bool {
+        self.0.is_none()
+    }
+
+    #[must_use]
+    pub fn has_cluster(&self) -> bool {
+        self.has(ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    #[must_use]
+    pub fn has_topic(&self, name: &str) -> bool {
+        self.has(ResourceType::Topic, name)
+    }
+
+    #[must_use]
+    pub fn has_group(&self, name: &str) -> bool {
+        self.has(ResourceType::Group, name)
+    }
+
+    fn has(&self, resource: ResourceType, name: &str) -> bool {
+        self.0.as_deref().is_none_or(|Rights { settings, acls, principal, host }| {
+            Authorizer { settings, acls, principal, host }.allows(AclOperation::Describe, resource, name)
+        })
+    }
+}
