@@ -313,6 +313,7 @@ mod tests {
     }
 
     const ID: (&str, &str) = ("cluster.id", "AAAAAAAAAAAAAAAAAAAAAA");
+    const SECRET: (&str, &str) = ("peer.secret.file", "secret");
     const THREE: (&str, &str) = ("coordinator.voters", "3@c:3,1@a:1,2@b:2");
 
     #[test]
@@ -325,27 +326,34 @@ mod tests {
 
     #[test]
     fn a_member_of_three_is_read() {
-        let conf = check(&[ID, THREE, ("node.id", "2"), ("peer.listen", "b:2")]).unwrap().cluster;
+        let conf = check(&[ID, THREE, SECRET, ("node.id", "2"), ("peer.listen", "b:2")]).unwrap().cluster;
         assert_eq!(conf.voters.iter().map(|voter| voter.id.0).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(conf.voters[2].address, "c:3");
         assert_eq!(conf.peer_advertised, "b:2");
-        let apart =
-            check(&[ID, THREE, ("node.id", "9"), ("peer.listen", "b:2"), ("process.roles", "broker")]);
+        let apart = check(&[
+            ID,
+            THREE,
+            SECRET,
+            ("node.id", "9"),
+            ("peer.listen", "b:2"),
+            ("process.roles", "broker"),
+        ]);
         assert!(!apart.unwrap().cluster.is_voter(NodeId(9)));
-        let joins = [ID, THREE, ("node.id", "4"), ("peer.listen", "d:4"), ("process.roles", "coordinator")];
+        let joins =
+            [ID, THREE, SECRET, ("node.id", "4"), ("peer.listen", "d:4"), ("process.roles", "coordinator")];
         assert!(!check(&joins).unwrap().cluster.is_voter(NodeId(4)), "it can be added later");
     }
 
     #[test]
     fn the_voters_hosts_are_the_names_of_nodes_by_default() {
         let stores = [("peer.ssl.keystore.location", "k.pem"), ("peer.ssl.truststore.location", "ca.pem")];
-        let common = [ID, THREE, ("node.id", "2"), ("peer.listen", "b:2"), stores[0], stores[1]];
+        let common = [ID, THREE, SECRET, ("node.id", "2"), ("peer.listen", "b:2"), stores[0], stores[1]];
         let tls = check(&common).unwrap().cluster.peer_tls.unwrap();
         assert!(tls.names == ["a", "b", "c"] && tls.is_required);
         let listed = [&common[..], &[("peer.ssl.allowed.names", "*.nodes.example, 10.0.0.1")]].concat();
         let tls = check(&listed).unwrap().cluster.peer_tls.unwrap();
         assert_eq!(tls.names, ["*.nodes.example", "10.0.0.1"]);
-        assert_eq!(check(&[ID, THREE, ("peer.listen", "b:2")]).unwrap().cluster.peer_tls, None);
+        assert_eq!(check(&[ID, THREE, SECRET, ("peer.listen", "b:2")]).unwrap().cluster.peer_tls, None);
     }
 
     #[test]
@@ -396,5 +404,7 @@ mod tests {
         ] {
             assert_eq!(accepts_strangers(more), expected, "{more:?}");
         }
+        let without_logins = |address| accepts_strangers(&[("listeners", address), network]);
+        assert_eq!(["PLAINTEXT://127.0.0.1:1", "PLAINTEXT://h:1"].map(without_logins), [Err(true), Ok(true)]);
     }
 }

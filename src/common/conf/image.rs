@@ -65,7 +65,7 @@ mod tests {
         for (variable, value, listen, local_clients) in [
             ("RINGLOG_ADVERTISE", "kafka:9092", "0.0.0.0:9092", LocalClients::Published),
             ("RINGLOG_LISTENERS", "PLAINTEXT://:1", ":1", LocalClients::Published),
-            ("RINGLOG_LISTENERS", "SASL_PLAINTEXT://:1", ":1", LocalClients::Loopback),
+            ("RINGLOG_LISTENERS", "SASL_PLAINTEXT://:1", ":1", LocalClients::None),
             ("RINGLOG_LISTEN", "10.0.0.1:1", "10.0.0.1:1", LocalClients::Loopback),
             ("RINGLOG_ADMIN_LISTEN", "0.0.0.0:1", "0.0.0.0:9092", LocalClients::Loopback),
         ] {

@@ -82,8 +82,9 @@ mod tests {
 
     #[test]
     fn files_are_read_as_by_java() {
-        let text = b"# c=1\n ! d=1\\\n\na=1\r\nb : 2 \rc\t3\nd=4=5\\\\\ne = x\\\n   y \\\r\n  z\n\
-                     \\ f\\==\\u00fc\\t\\q\xfc\ng\na=6\\";
+        let text =
+            b"\xef\xbb\xbf# c=\xfc\n ! d=1\\\n\na=1\r\nb : 2 \rc\t3\nd=4=5\\\\\ne = x\\\n   y \\\r\n  z\n\
+                     \\ f\\==\\u00fc\\t\\q\xc3\xbc\ng=\\uD83D\\uDE00\na=6\\";
         let found = parse_properties(text).unwrap();
         let expected = [
             ("a", "6"),
@@ -92,9 +93,10 @@ mod tests {
             ("d", "4=5\\"),
             ("e", "xy z"),
             (" f=", "\u{fc}\tq\u{fc}"),
-            ("g", ""),
+            ("g", "\u{1f600}"),
         ];
         assert_eq!(found, expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
+        assert!(parse_properties(b"a=\xfc").unwrap_err().contains("UTF-8"));
         for wrong in ["a=\\u12", "a=\\u12x4", "a=\\ud800"] {
             assert!(parse_properties(wrong.as_bytes()).unwrap_err().starts_with("a:"), "{wrong}");
         }

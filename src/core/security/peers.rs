@@ -147,7 +147,10 @@ mod tests {
 
     #[test]
     fn unusable_secrets_are_rejected_and_none_is_shown() {
-        assert_eq!(PeerSecrets::parse(" \n").unwrap_err(), "it has no secret");
+        assert_eq!(
+            PeerSecrets::parse(" \n").unwrap_err(),
+            "it has no secret; a line that begins with # is a comment"
+        );
         assert!(!PeerSecrets::parse("short").unwrap_err().contains("short"));
         assert_eq!(format!("{:?}", secrets(OLD)), "PeerSecrets(1)");
     }

@@ -374,9 +374,12 @@ mod tests {
         let settings = settings.unwrap();
         let login = settings.login.unwrap();
         assert_eq!((login.mechanism(), login.user()), ("SCRAM-SHA-512", "alice"));
-        let TlsFiles { trust_store, key_store, verifies_host } = settings.tls.unwrap();
+        let TlsFiles { trust_store, key_store, verifies_host, .. } = settings.tls.unwrap();
         let own = KeyStoreSettings { password: Secret::new("x"), ..KeyStoreSettings::file("/own.jks") };
-        assert_eq!((trust_store.source.name(), key_store, verifies_host), ("/ca.pem", Some(own), false));
+        assert_eq!(
+            (trust_store.unwrap().source.name(), key_store, verifies_host),
+            ("/ca.pem", Some(own), false)
+        );
         let settings =
             parse("security.protocol=ssl\nssl.truststore.type=pem\nssl.truststore.location=/ca.pem");
         assert!(settings.unwrap().tls.unwrap().verifies_host, "unless it is turned off");
@@ -418,10 +421,12 @@ mod tests {
     fn what_is_not_supported_is_named() {
         let sasl = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n";
         for (text, why) in [
-            ("ssl.protocol=TLS\nssl.provider=x", "ssl.protocol, ssl.provider: not supported"),
+            (
+                "ssl.protocol=TLS\nssl.engine.factory.class=x\nssl.x=1",
+                "ssl.engine.factory.class, ssl.x: not supported",
+            ),
             ("sasl.login.class=x", "sasl.login.class: not"),
             ("security.protocol=TLS", "security.protocol: must be"),
-            ("security.protocol=SSL", "ssl.truststore.location: required"),
             ("security.protocol=SSL\nssl.truststore.type=BCFKS", "must be JKS, PKCS12 or PEM"),
             (sasl, "sasl.jaas.config: required"),
             (&format!("{sasl}sasl.jaas.config=a.B required username=a password=b;"), "login module must be"),

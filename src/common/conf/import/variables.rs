@@ -387,6 +387,7 @@ impl<'a> Import<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jaas::{PLAIN_MODULE, SCRAM_MODULE};
     use crate::{BrokerConf, InitialUser};
 
     const SINGLE: &str =
@@ -399,7 +400,7 @@ mod tests {
         let pairs = variables.iter().flat_map(|it| it.split_whitespace()).filter_map(|it| it.split_once('='));
         let pairs = Vec::from_iter(pairs.map(|(name, value)| (name.to_owned(), value.replace('~', " "))));
         let read = |path: &str| match path {
-            "/jaas" => Ok(format!(r#"KafkaServer {{ {} required user_alice="a,b"; }};"#, LOGIN_MODULES[0])),
+            "/jaas" => Ok(format!(r#"KafkaServer {{ {} required user_alice="a,b"; }};"#, PLAIN_MODULE)),
             "/etc/kafka/secrets/password" => Ok("geheim\n".to_owned()),
             _ => Err("no such file".to_owned()),
         };
@@ -456,7 +457,7 @@ mod tests {
             KAFKA_SSL_KEYSTORE_FILENAME=k.jks KAFKA_SSL_KEYSTORE_CREDENTIALS=password";
         let inline = format!(
             r#"KAFKA_LISTENER_NAME_IN_PLAIN_SASL_JAAS_CONFIG={}~required~user_alice="a,b";"#,
-            LOGIN_MODULES[0]
+            PLAIN_MODULE
         );
         for users in [inline.as_str(), "KAFKA_OPTS=-Djava.security.auth.login.config=/jaas"] {
             let conf = conf(&[SINGLE, sasl, users]).unwrap();
@@ -470,20 +471,34 @@ mod tests {
     }
 
     #[test]
-    fn only_the_listener_between_brokers_may_have_fewer_users() {
-        let start = |fewer: &str| {
-            let users = |listener: &str, more| {
-                format!(
-                    "KAFKA_LISTENER_NAME_{listener}_PLAIN_SASL_JAAS_CONFIG={}~required~user_a=a{more};",
-                    LOGIN_MODULES[0]
-                )
-            };
+    fn a_user_may_log_in_only_where_plain_declares_it() {
+        let start = |more: &str| {
             let listeners = "KAFKA_LISTENERS=IN://:1,OUT://:2 KAFKA_INTER_BROKER_LISTENER_NAME=IN
                 KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=IN:SASL_PLAINTEXT,OUT:SASL_PLAINTEXT";
-            conf(&[listeners, &users("IN", "~user_b=b"), &users("OUT", "~user_b=b"), &users(fewer, "")])
-                .is_ok()
+            let more = more.replace("@", "_SASL_JAAS_CONFIG=").replace("%", "KAFKA_LISTENER_NAME_");
+            let more = more.replace("=P~", &format!("={PLAIN_MODULE}~required~"));
+            let initial =
+                conf(&[listeners, &more.replace("=S~", &format!("={SCRAM_MODULE}~required~"))]).ok()?.initial;
+            let places =
+                |name: &str| ["IN", "OUT"].map(|it| if initial.bars(name, it) { "" } else { it }).concat();
+            Some(
+                Vec::from_iter(initial.users.iter().map(|it| format!("{}:{}", it.name, places(&it.name))))
+                    .join(" "),
+            )
         };
-        assert_eq!(["IN", "OUT"].map(start), [true, false]);
+        assert_eq!(start("%IN_PLAIN@P~user_a=a~user_b=b; %OUT_PLAIN@P~user_b=b;").unwrap(), "a:IN b:INOUT");
+        assert_eq!(start("%IN_PLAIN@P~user_a=a; %OUT_SCRAM___SHA___512@S~user_b=b;").unwrap(), "a:IN");
+        assert_eq!(start("KAFKA@P~user_a=a; %OUT_SASL_ENABLED_MECHANISMS=SCRAM-SHA-512").unwrap(), "a:IN");
+        assert_eq!(start("%IN_PLAIN@P~user_a=a; %OUT_PLAIN@P~user_a=other;"), None);
+    }
+
+    #[test]
+    fn no_dialect_hides_a_demand_for_logins() {
+        assert!(conf(&["KAFKA_CFG_LISTENERS=SASL_PLAINTEXT://:1"]).unwrap().net.listeners[0].authenticates());
+        assert!(
+            conf(&["KAFKA_CONF_LISTENERS=SASL_PLAINTEXT://:1"]).is_err()
+                && conf(&["KAFKA_CLIENT_USERS=a"]).is_err()
+        );
     }
 
     #[test]
@@ -510,7 +525,7 @@ mod tests {
             "KAFKA_AUTHORIZER_CLASS_NAME=com.example.Guard",
             "KAFKA_SSL_CIPHER_SUITES=TLS_AES_256_GCM_SHA384",
             "KAFKA_SASL_KERBEROS_SERVICE_NAME=kafka",
-            "KAFKA_CFG_SSL_CLIENT_AUTH=required",
+            "KAFKA_TLS_CLIENT_AUTH=required",
             "KAFKA_LISTENER_NAME_IN_PLAIN_SASL_SERVER_CALLBACK_HANDLER_CLASS=com.example.Ldap",
             "KAFKA_LISTENER_NAME_OTHER_SSL_CLIENT_AUTH=required",
             "KAFKA_LISTENER_NAME_TCP_SSL_CLIENT_AUTH=required",
