@@ -1,8 +1,10 @@
 //! End-to-end tests: each starts the real program, and uses it as a client or an operator does.
 #![cfg_attr(not(feature = "slow-tests"), expect(dead_code, reason = "only the slow tests use some helpers"))]
 
+mod access;
 #[cfg(feature = "slow-tests")]
 mod attacks;
+mod audit;
 mod authentication;
 mod authority;
 mod broker;
