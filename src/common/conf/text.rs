@@ -20,12 +20,13 @@ pub fn check(text: &str) -> Result<&str, &'static str> {
     }
 }
 
-/// The password in a file: its only line that isn't blank.
+/// The password in a file: its only line that isn't blank, without the white space at its end, which no editor shows.
 ///
 /// # Errors
 /// A message for the user.
 pub fn password(bytes: &[u8]) -> Result<String, &'static str> {
-    match Vec::from_iter(check(&decode(bytes))?.lines().filter(|line| !line.trim().is_empty()))[..] {
+    match Vec::from_iter(check(&decode(bytes))?.lines().map(str::trim_end).filter(|line| !line.is_empty()))[..]
+    {
         [] => Err("has no password"),
         [line] => Ok(line.to_owned()),
         _ => Err("has several lines, and must have only the password"),
@@ -40,7 +41,7 @@ mod tests {
     fn a_password_is_what_an_editor_shows() {
         let utf_16: Vec<u8> = "\u{feff}pä ss\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         for file in
-            ["pä ss".as_bytes(), "\u{feff}pä ss\r\n\r\n".as_bytes(), "\npä ss\n \n".as_bytes(), &utf_16]
+            ["pä ss".as_bytes(), "\u{feff}pä ss\r\n\r\n".as_bytes(), "\npä ss \t\n \r".as_bytes(), &utf_16]
         {
             assert_eq!(password(file).as_deref(), Ok("pä ss"));
         }
