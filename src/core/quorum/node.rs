@@ -235,13 +235,16 @@ impl QuorumNode {
 
     fn step_running(&mut self, input: QuorumInput, out: &mut QuorumEffects) {
         let Mode::Running(node) = &mut self.mode else { return };
+        // Whichever input comes first may yield the entries behind the snapshot.
+        if let Some(snapshot) = self.initial_snapshot.take() {
+            out.installed = Some(snapshot);
+        }
         match input {
-            QuorumInput::Start => out.installed = self.initial_snapshot.take(),
             QuorumInput::Tick => self.tick(1, 0, out),
             QuorumInput::SlowTick { passed_ticks, slack_ticks } => self.tick(passed_ticks, slack_ticks, out),
             QuorumInput::Message { from, bytes } => self.receive(from, &bytes, out),
             QuorumInput::Propose(data) => out.proposed = Some(propose(node, self.role.acting, &data)),
-            QuorumInput::Persisted { .. } | QuorumInput::ClusterMayExist(_) => {}
+            QuorumInput::Start | QuorumInput::Persisted { .. } | QuorumInput::ClusterMayExist(_) => {}
             QuorumInput::Compact { upto, data } => {
                 node.mut_store().compact(upto, data);
                 self.writes.request_rewrite();
@@ -436,7 +439,7 @@ impl QuorumNode {
         let members = log.members.clone();
         let nothing = Snapshot { index: 0, term: 0, data: Bytes::new(), members };
         out.installed = Some(log.snapshot.clone().unwrap_or(nothing));
-        out.recovered = Some(log.last());
+        (out.recovered, self.initial_snapshot) = (Some(log.last()), None);
         self.writes.discard();
         self.timeout_drawn_for = None;
         self.mode = Mode::Running(Box::new(create_raft_node(&self.conf, &log)));

@@ -52,6 +52,7 @@ mod several_disks;
 #[cfg(feature = "slow-tests")]
 mod shares;
 #[cfg(feature = "slow-tests")]
+mod snapshots;
 mod streams;
 mod tests;
 #[cfg(feature = "slow-tests")]
