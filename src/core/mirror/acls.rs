@@ -117,12 +117,14 @@ impl Names {
         all.range(self..).take_while(|it| self.has(it))
     }
 
+    /// The wildcard, and the prefixes that have all these names.
+    fn prefixes(&self) -> impl Iterator<Item = Names> {
+        let starts = (0..=self.start.len()).filter_map(|end| self.start.get(..end));
+        starts.map(|start| Names { start: start.into(), is_exact: false, ..*self })
+    }
+
     fn meets(&self, all: &SortedSet<Names>) -> bool {
-        let is_prefix = |end| {
-            let start = self.start.get(..end).map(Str::from);
-            start.is_some_and(|start| all.contains(&Names { start, is_exact: false, ..*self }))
-        };
-        self.within(all).next().is_some() || (0..=self.start.len()).any(is_prefix)
+        self.within(all).next().is_some() || self.prefixes().any(|it| all.contains(&it))
     }
 
     fn put_into(&self, acl: &AclBinding) -> AclBinding {
@@ -214,7 +216,7 @@ impl LocalAcls {
                 findings.note(ACLS, format!("\"{acl}\" is applied only to what is copied, because {why}"));
             }
         }
-        self.protect_moved(&mut wanted, findings);
+        self.protect_moved(source, &mut wanted, findings);
         self.find_unmatched(source, &wanted, findings);
         Some(wanted)
     }
@@ -244,10 +246,27 @@ impl LocalAcls {
     }
 
     /// Administrators fence a source by changing its ACLs, which must not lock out the clients that have moved here.
-    fn protect_moved(&self, wanted: &mut SortedSet<AclBinding>, findings: &mut Findings) {
+    fn protect_moved(
+        &self,
+        source: &SortedSet<AclBinding>,
+        wanted: &mut SortedSet<AclBinding>,
+        findings: &mut Findings,
+    ) {
         let revoked: Vec<_> = self.held.difference(wanted).cloned().collect();
-        for acl in &revoked {
-            wanted.extend(Names::of(acl).within(&self.moved).map(|it| it.put_into(acl)));
+        for (acl, topic) in revoked
+            .iter()
+            .flat_map(|acl| Vec::from_iter(Names::of(acl).within(&self.moved).map(|it| (acl, it.clone()))))
+        {
+            let kept = topic.put_into(acl);
+            if acl.permission == Permission::Allow
+                && !topic.prefixes().chain([topic.clone()]).any(|it| source.contains(&it.put_into(acl)))
+            {
+                findings.left_out(
+                    format!("ACL {kept}"),
+                    "the source has revoked it, but it stays, because its topic has moved here",
+                );
+            }
+            wanted.insert(kept);
         }
         let has_moved =
             |it: &&AclBinding| it.permission == Permission::Allow && Names::of(it).meets(&self.moved);

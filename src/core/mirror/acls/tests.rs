@@ -91,7 +91,9 @@ fn a_moved_topic_keeps_its_rights_while_the_others_follow() {
     let local = LocalAcls { moved: topics("done"), held: acls("+t:* +g:shop-1"), ..copying("orders", "") };
     assert_eq!(check(&local, ".*", "+t:* +g:shop-1 +t:done", "+t:* +g:shop-1"), 0);
     assert_eq!(check(&local, ".*", "+t:* -t:* +g:shop-1", "+t:* -t:orders +g:shop-1"), 0);
-    assert_eq!(check(&local, ".*", "-g:shop-1", "+t:done +g:shop-1"), 2);
+    assert_eq!(check(&local, ".*", "-g:shop-1", "+t:done +g:shop-1"), 3);
+    let exact = LocalAcls { held: acls("+t:done"), ..local.clone() };
+    assert_eq!(["+t:done", ""].map(|source| check(&exact, ".*", source, "+t:done")), [0, 1]);
     let of_others = LocalAcls { held: acls("+t:orders +g:shop-1"), ..local };
     assert_eq!(check(&of_others, ".*", "", ""), 0);
 }
