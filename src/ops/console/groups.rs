@@ -26,7 +26,7 @@ pub(crate) fn list(cluster: &Cluster<'_>, sight: &Sight) -> Result<Value, Proble
 }
 
 /// One group with its members.
-pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
+pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query, sight: &Sight) -> Result<Value, Problem> {
     let name = query.required("name")?;
     let coordinator = cluster.coordinator(CoordinatorType::Group, name)?;
     let of_type = |kind| groups::describe(name, kind).at(coordinator);
@@ -41,6 +41,8 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
     if let Some(metadata) = streams::metadata(&found) {
         streams::complete(&mut found, &cluster.run(metadata)?);
     }
+    // The members of a classic group describe their assignments themselves, and no broker filters these.
+    found.members.iter_mut().for_each(|it| it.assignment.retain(|(topic, _)| sight.has_topic(topic)));
     let Group { kind, state, assignor, epoch, members, status, .. } = found;
     let mut group = json!({
         "name": name, "state": state, "type": kind.name(), "assignor": assignor, "coordinator": coordinator,

@@ -102,7 +102,7 @@ impl Console {
                 return Some(answer(messages::read(&cluster, query, &self.work_memory, schemas.as_mut())));
             }
             "groups" => groups::list(&cluster, sight),
-            "group" => groups::describe(&cluster, query),
+            "group" => groups::describe(&cluster, query, sight),
             "queue" => queues::records(&cluster, query),
             "record-key" => {
                 let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
