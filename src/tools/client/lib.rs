@@ -29,7 +29,7 @@ pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_admin::{CoordinatorType, SupportedApi, api};
 pub use ringlog_base::partition_of;
 pub use ringlog_connection::{BrokerPool, BrokerVersions, ClientError, code_name, connect_to_any};
-pub use security_settings::{ClientSecurity, schema_registry};
+pub use security_settings::{ClientSecurity, bootstrap_servers, schema_registry};
 pub use share::ShareMember;
 
 pub use ringlog_connection::{BrokerConnection, ConnectOptions, ConnectionParts};

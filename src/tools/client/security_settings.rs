@@ -194,6 +194,15 @@ pub fn schema_registry(
     SchemaRegistrySettings::read(&|key| value(&properties, key).unwrap_or_default())
 }
 
+/// The list of brokers in a properties file, if it has one.
+///
+/// # Errors
+/// The file is unreadable.
+pub fn bootstrap_servers(path: &str) -> Result<Option<String>, String> {
+    let mut properties = read_properties(path)?;
+    Ok(properties.remove("bootstrap.servers").or_else(|| properties.remove("metadata.broker.list")))
+}
+
 /// Reads a properties file, which must be private if it has a secret.
 fn read_properties(path: &str) -> Result<SortedMap<String, String>, String> {
     let usual = |(key, value): (String, String)| {
@@ -296,14 +305,14 @@ fn tls_files(properties: &SortedMap<String, String>) -> Result<TlsFiles, String>
 }
 
 fn login(properties: &SortedMap<String, String>) -> Result<ClientLogin, String> {
-    let password = match (properties.get(PASSWORD), value(properties, PASSWORD_FILE)) {
+    let password = match (value(properties, PASSWORD), value(properties, PASSWORD_FILE)) {
         (None, Some(path)) => {
             Some(read_password(Path::new(path)).map_err(|why| format!("{PASSWORD_FILE}: {why}"))?)
         }
-        (password, _) => password.cloned(),
+        (password, _) => password.map(str::to_owned),
     };
-    let (user, password) = match (properties.get(USER), password) {
-        (Some(user), Some(password)) => (user.clone(), password),
+    let (user, password) = match (value(properties, USER), password) {
+        (Some(user), Some(password)) => (user.to_owned(), password),
         (None, None) => jaas_login(properties)?,
         _ => return Err(format!("{USER} and {PASSWORD}: one needs the other")),
     };

@@ -91,6 +91,18 @@ impl BrokerFlags {
     pub(crate) fn target(&self) -> Result<Target, String> {
         let Context { mut bootstrap, admin, command_config, settings } =
             self.choose(&Variables::read(), &Contexts::load)?;
+        if let Some(path) = command_config.as_deref().filter(|_| bootstrap.is_empty()) {
+            let list = ringlog_client::bootstrap_servers(path)?.unwrap_or_default();
+            let addresses = list
+                .split(',')
+                .filter_map(|it| it.rsplit("://").next())
+                .map(str::trim)
+                .filter(|it| !it.is_empty());
+            bootstrap = addresses
+                .map(broker_address)
+                .collect::<Result<_, _>>()
+                .map_err(|why| format!("{path}: bootstrap.servers: {why}"))?;
+        }
         if bootstrap.is_empty() {
             bootstrap.push(format!("{DEFAULT_HOST}:{DEFAULT_PORT}"));
         }
