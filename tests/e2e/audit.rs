@@ -195,3 +195,13 @@ fn a_flood_of_refusals_is_counted_in_a_few_lines() {
     let count: i64 = of_alice.iter().filter_map(|it| it["count"].as_i64()).sum();
     assert!([2001, 2002].contains(&count), "{count}");
 }
+
+#[test]
+fn an_operator_is_never_only_counted() {
+    let cluster = start(TestDir::new("audit-many"), USERS);
+    cluster.expect(&by("admin", "topic create t --partitions 1"), "");
+    for nth in 0..45 {
+        cluster.expect(&by("admin", &format!("group reset g{nth} --topic t --to earliest --yes")), "");
+    }
+    assert_eq!(changes(&entries_after_kill(cluster)).last().unwrap(), "set-offsets g44");
+}

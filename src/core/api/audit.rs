@@ -44,9 +44,10 @@ pub fn entries(state: &ClusterState, plan: &Plan) -> Vec<Vec<Entry>> {
 fn of_partition(state: &ClusterState, Call { partition, op }: &Call<PartitionOp>) -> Option<Entry> {
     let name = state.partition_name(*partition);
     Some(match op {
-        // Kafka Streams trims its repartition topics with this request.
         PartitionOp::DeleteRecords { before, .. } => {
-            Entry::routine("delete-records", &name, json!({ "before": before }))
+            // Kafka Streams trims its repartition topics all the time.
+            let entry = if name.contains("-repartition-") { Entry::routine } else { Entry::change };
+            entry("delete-records", &name, json!({ "before": before }))
         }
         PartitionOp::Mark(op) => {
             let details = json!({ "producer": op.producer_id.0, "committed": op.marker.committed });

@@ -10,6 +10,9 @@ use std::pin::Pin;
 const NAME_BYTES_MAX: usize = 1024;
 const DETAILS_BYTES_MAX: usize = 64 << 10;
 
+/// The client IDs of our commands, our console, Java's admin client (with a number) and rpk. Nothing that they do is routine.
+const ADMIN_CLIENTS: [&str; 4] = ["ringlog-cli", "console", "adminclient-", "rpk"];
+
 /// Each stream has files and a share of the space of its own, so that no flood displaces a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stream {
@@ -95,7 +98,12 @@ impl Entry {
 
     #[must_use]
     pub fn by(self, author: &Author) -> Self {
-        Entry { author: author.clone(), ..self }
+        let is_operator = ADMIN_CLIENTS
+            .iter()
+            .any(|it| author.client == *it || it.ends_with('-') && author.client.starts_with(it));
+        let stream =
+            if self.stream == Stream::Routine && is_operator { Stream::Changes } else { self.stream };
+        Entry { author: author.clone(), stream, ..self }
     }
 
     /// Takes the error codes of a change's parts. A change that has failed in part is still a change.

@@ -88,7 +88,7 @@ impl Requests {
             return self.perform_step(ticket, plan, out);
         }
         let author = author_of(&ticket.request);
-        entries.iter_mut().flatten().for_each(|it| it.author = author.clone());
+        entries.iter_mut().flatten().for_each(|it| *it = std::mem::take(it).by(&author));
         let rare: Vec<_> =
             entries.iter().flatten().filter(|it| it.stream == Stream::Changes).cloned().collect();
         let (announced, written) = (!rare.is_empty()).then(|| log.announce(rare)).unzip();
