@@ -43,6 +43,9 @@ impl Opening {
 /// A message for the operator.
 pub(super) async fn prepare(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -> Result<(), String> {
     if shard.is_first() {
+        if shard.declare_users().is_none() {
+            world.spawn(declare_after_upgrade(conf.clone(), shard.clone(), world.clone()));
+        }
         let execute = async |(setting, command)| execute(conf, shard, world, setting, command).await;
         join_all(commands(conf, shard, world).into_iter().map(execute))
             .await
@@ -54,6 +57,19 @@ pub(super) async fn prepare(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -
         world.sleep(LOAD_POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Declares the users as soon as the cluster's version is raised. Otherwise the next start couldn't tell which have left the list.
+async fn declare_after_upgrade(conf: BrokerConf, shard: Shard, world: RtWorld) {
+    loop {
+        world.sleep(RETRY_PAUSE).await;
+        let Some(commands) = shard.declare_users() else { continue };
+        for command in commands {
+            // After a refusal, the next start tries again.
+            _ = execute(&conf, &shard, &world, "initial.users", command).await;
+        }
+        return;
+    }
 }
 
 /// Each command with the setting that asks for it.
@@ -69,7 +85,7 @@ fn commands(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -> Vec<(&'static 
                 .map(|it| ("initial.coordinators", it)),
         );
     }
-    all.extend(shard.declare_users().map(|it| ("initial.users", it)));
+    all.extend(shard.declare_users().into_iter().flatten().map(|it| ("initial.users", it)));
     for user in &initial.users {
         let commands = ScramMechanism::ALL.map(|mechanism| set_password(shard, user, mechanism));
         all.extend(commands.into_iter().flatten().map(|it| ("initial.users", it)));

@@ -109,14 +109,18 @@ impl Shard {
         outcome
     }
 
-    /// The command that tells the cluster which users `initial.users` names, if that has changed.
+    /// The commands that tell the cluster which users this broker declares. `None` while the cluster's version is too old.
     #[must_use]
-    pub fn declare_users(&self) -> Option<Command> {
+    pub fn declare_users(&self) -> Option<Vec<Command>> {
         let (node, view) = (&self.0.node, self.0.node.view().read());
-        let names = Vec::from_iter(node.conf().initial.users.iter().map(|it| it.name.as_str().into()));
-        let is_due = view.declared_users(node.id()) != names
-            && view.metadata_version() >= ringlog_cluster::MetadataVersion::V0_5;
-        is_due.then(|| Command::DeclareUsers { broker: node.id(), names })
+        let initial = &node.conf().initial;
+        let mut users = ringlog_cluster::DeclaredUsers::from_iter(
+            initial.users.iter().map(|it| (it.name.as_str().into(), false)),
+        );
+        users.extend(initial.limited_users().map(|name| (name.into(), true)));
+        let command = (*view.declared_users(node.id()) != users)
+            .then(|| Command::DeclareUsers { broker: node.id(), users });
+        (view.metadata_version() >= ringlog_cluster::MetadataVersion::V0_5).then(|| Vec::from_iter(command))
     }
 
     #[must_use]

@@ -6,7 +6,7 @@ use std::fmt;
 
 pub(super) const TOPICS_KEY: &str = "initial.topics";
 pub(super) const USERS_KEY: &str = "initial.users";
-pub(super) const LISTENERS_KEY: &str = "initial.user.listeners";
+pub(super) const LISTENERS_KEY: &str = "initial.listener.users";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialTopic {
@@ -47,6 +47,11 @@ impl InitialState {
         places.peek().is_some() && !places.any(|(_, place)| place.eq_ignore_ascii_case(listener))
     }
 
+    /// The users that may log in only on listeners of this broker.
+    pub fn limited_users(&self) -> impl Iterator<Item = &str> {
+        self.user_listeners.iter().map(|(name, _)| name.as_str())
+    }
+
     pub(super) fn of(layers: &ConfigLayers, has_peers: bool, problems: &mut Vec<String>) -> Self {
         let (topics, source) = layers.value(TOPICS_KEY);
         let topic = |text| {
@@ -58,14 +63,23 @@ impl InitialState {
         let (users, source) = layers.value(USERS_KEY);
         let users = read_users(users)
             .ok_or_else(|| format!("{USERS_KEY} ({source}): write each user as NAME:PASSWORD"));
-        let (places, source) = layers.value(LISTENERS_KEY);
-        let places = read_users(places)
-            .ok_or_else(|| format!("{LISTENERS_KEY} ({source}): write each entry as NAME:LISTENER"));
-        let places = places.map_err(|why| problems.push(why)).unwrap_or_default();
+        let (mut users, mut user_listeners) =
+            (users.map_err(|why| problems.push(why)).unwrap_or_default(), Vec::new());
+        let (limited, source) = layers.value(LISTENERS_KEY);
+        let limited = read_listener_users(limited)
+            .ok_or_else(|| format!("{LISTENERS_KEY} ({source}): write each entry as NAME:LISTENER:PASSWORD"));
+        for (user, listener) in limited.map_err(|why| problems.push(why)).unwrap_or_default() {
+            user_listeners.push((user.name.clone(), listener));
+            match users.iter().find(|it| it.name == user.name) {
+                None => users.push(user),
+                Some(known) if *known == user => {}
+                Some(_) => problems.push(format!("{LISTENERS_KEY} ({source}): {} is declared with two passwords; a user has one on all listeners", user.name)),
+            }
+        }
         InitialState {
-            user_listeners: places.into_iter().map(|it| (it.name, it.password.trim().to_owned())).collect(),
+            users,
+            user_listeners,
             topics: topics.map_err(|why| problems.push(why)).unwrap_or_default(),
-            users: users.map_err(|why| problems.push(why)).unwrap_or_default(),
             // The first broker of a cluster would have to wait for the others.
             has_coordinators: layers.value("initial.coordinators").0 == "true" && !has_peers,
         }
@@ -107,6 +121,15 @@ fn read_users(text: &str) -> Option<Vec<InitialUser>> {
             Some(other) => word.push(other),
         }
     }
+}
+
+/// Reads `NAME:LISTENER:PASSWORD,...`.
+fn read_listener_users(text: &str) -> Option<Vec<(InitialUser, String)>> {
+    let split = |InitialUser { name, password }| {
+        let (listener, password) = password.split_once(':').filter(|it| !it.1.is_empty())?;
+        Some((InitialUser { name, password: password.to_owned() }, listener.trim().to_owned()))
+    };
+    read_users(text)?.into_iter().map(split).collect()
 }
 
 /// The reverse of `read_users`.

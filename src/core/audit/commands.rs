@@ -64,8 +64,8 @@ pub fn of_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
             };
             one(action, &format!("User:{name}"), json!({ "mechanism": mechanism.name() }))
         }
-        Command::DeclareUsers { broker, names } => {
-            let dropped = state.declared_users(*broker).iter().filter(|it| !names.contains(it));
+        Command::DeclareUsers { broker, users } => {
+            let dropped = state.declared_users(*broker).keys().filter(|it| !users.contains_key(*it));
             dropped.flat_map(|name| one("remove-user", &format!("User:{name}"), Value::Null)).collect()
         }
         Command::CreateToken { token, .. } => one(

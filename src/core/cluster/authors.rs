@@ -16,11 +16,16 @@ pub enum Authored {
     Letters(Str),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Author {
-    /// A principal.
+    /// A principal. In a record, an empty one removes the author.
     pub user: Str,
     pub host: Str,
+}
+
+impl Author {
+    /// Stands for a user of another cluster, whose settings a mirror has copied.
+    pub const OF_MIRROR: &str = "Mirror:";
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +54,9 @@ impl Authors {
 
     pub(crate) fn set(&mut self, subject: &Authored, author: &Author, amount: u64) {
         self.remove(subject);
+        if author.user.is_empty() {
+            return;
+        }
         if amount > 0 {
             self.totals.entry(author.user.clone()).or_default()[subject.total_index()] += amount;
         }

@@ -90,7 +90,7 @@ enums! {
         59 Losses { partition, losses },
         90 ReplicasMax { id, count },
         91 Author { subject, author, amount },
-        92 DeclaredUsers { id, names },
+        92 DeclaredUsers { id, users },
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -142,7 +142,7 @@ enums! {
         78 NoteLoss { partition, loss },
         90 LimitReplicas { broker, count },
         91 ForUser { author, command: Single },
-        92 DeclareUsers { broker, names },
+        92 DeclareUsers { broker, users },
         80 Mirror(command),
         81 Tier(command),
     }
@@ -319,6 +319,7 @@ values! {
     LastRun: |w, it| w.i64(it.to_number()), |r| r.i64().map(LastRun::from_number);
     SortedMap<String, String>: |w, it| put_map(w, it), |r| get_map(r);
     SortedMap<i32, Vec<NodeId>>: |w, it| put_map(w, it), |r| get_map(r);
+    DeclaredUsers: |w, it| put_map(w, it), |r| get_map(r);
     bool as Implied: |_, _| (), |_| Ok(true);
     String as Long:
         |w, it| w.nullable_bytes(Some(it.as_bytes()), true),

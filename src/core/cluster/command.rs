@@ -222,7 +222,7 @@ pub enum Command {
     /// Note the users that a broker's configuration names, and remove those that it no longer names.
     DeclareUsers {
         broker: NodeId,
-        names: Vec<Str>,
+        users: crate::DeclaredUsers,
     },
     /// Execute the command of a user with limited rights. This needs `MetadataVersion::V0_5`, like the two above.
     ForUser {

@@ -57,7 +57,7 @@ pub use record::MetadataRecord;
 pub use reversal::{Cut, PartitionToReverse, Reversal, ReversedPartition, TopicToReverse};
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions, StuckFetch, Symptoms};
 pub use slack::Slack;
-pub use state::ClusterState;
+pub use state::{ClusterState, DeclaredUsers};
 pub use tier::{
     Claim, Location, ObjectId, Summary, Tier, TierChange, TierCommand, TierHead, TierStatus, sets_compaction,
 };

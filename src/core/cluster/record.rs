@@ -37,7 +37,7 @@ pub enum MetadataRecord {
     /// Who has made something, and how much of a common limit it takes. This follows the record that makes it.
     Author { subject: crate::Authored, author: crate::Author, amount: u64 },
     /// Replaces `ClusterState::declared_users` of a broker.
-    DeclaredUsers { id: NodeId, names: Vec<Str> },
+    DeclaredUsers { id: NodeId, users: crate::DeclaredUsers },
     /// A topic was created. The records of its partitions follow.
     Topic { id: TopicId, name: Str, configs: SortedMap<String, String> },
     /// Adds the next partition to a topic.
@@ -301,7 +301,7 @@ mod tests {
         let author = crate::Author { user: "u".into(), host: "h".into() };
         let of_users = vec![
             MetadataRecord::ReplicasMax { id: NodeId(1), count: 2 },
-            MetadataRecord::DeclaredUsers { id: NodeId(1), names: vec!["u".into()] },
+            MetadataRecord::DeclaredUsers { id: NodeId(1), users: [("u".into(), true)].into() },
             MetadataRecord::Author { subject: crate::Authored::Letters("g".into()), author, amount: 3 },
         ];
         let records = [samples(), security_samples(), mirror_and_tier_records(), of_users].concat();

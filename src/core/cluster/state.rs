@@ -23,6 +23,9 @@ use ringlog_wire::{DecodeError, Reader, Str, Writer};
 /// use floating point read them exactly.
 pub(super) const OWN_PRODUCER_IDS: std::ops::Range<i64> = 1 << 40..1 << 52;
 
+/// The users that a broker's configuration names, each with whether it may log in only on listeners of that broker.
+pub type DeclaredUsers = SortedMap<Str, bool>;
+
 /// A shard's copy of the cluster's metadata, as of some committed record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
@@ -38,7 +41,7 @@ pub struct ClusterState {
     replica_limits: SortedMap<NodeId, u64>,
     pub(super) authors: Authors,
     /// The users that each broker's configuration names.
-    pub(super) declared_users: SortedMap<NodeId, Vec<Str>>,
+    pub(super) declared_users: SortedMap<NodeId, DeclaredUsers>,
     naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
     pub(super) collisions: SortedMap<String, Str>,
@@ -312,8 +315,15 @@ impl ClusterState {
 
     /// The users that a broker's configuration had at its last start.
     #[must_use]
-    pub fn declared_users(&self, broker: NodeId) -> &[Str] {
-        self.declared_users.get(&broker).map_or(&[], Vec::as_slice)
+    pub fn declared_users(&self, broker: NodeId) -> &DeclaredUsers {
+        static NONE: DeclaredUsers = DeclaredUsers::new();
+        self.declared_users.get(&broker).unwrap_or(&NONE)
+    }
+
+    /// Whether a broker has declared a user only for its own listeners.
+    #[must_use]
+    pub fn is_user_limited(&self, user: &str) -> bool {
+        self.declared_users.values().any(|it| it.get(user) == Some(&true))
     }
 
     /// Whether a record ends the use of a password or a key, which then must not stay in the metadata log.
@@ -409,11 +419,11 @@ impl ClusterState {
             }
             MetadataRecord::ReplicasMax { id, count } => drop(self.replica_limits.insert(*id, *count)),
             MetadataRecord::Author { subject, author, amount } => self.authors.set(subject, author, *amount),
-            MetadataRecord::DeclaredUsers { id, names } if names.is_empty() => {
+            MetadataRecord::DeclaredUsers { id, users } if users.is_empty() => {
                 drop(self.declared_users.remove(id))
             }
-            MetadataRecord::DeclaredUsers { id, names } => {
-                drop(self.declared_users.insert(*id, names.clone()))
+            MetadataRecord::DeclaredUsers { id, users } => {
+                drop(self.declared_users.insert(*id, users.clone()))
             }
             MetadataRecord::DirStamps { id, stamps } => drop(self.dir_stamps.insert(*id, stamps.clone())),
             MetadataRecord::Losses { partition, losses } => {
@@ -540,7 +550,7 @@ impl ClusterState {
             self.replica_limits.iter().map(|(&id, &count)| MetadataRecord::ReplicasMax { id, count }),
         );
         let declared = self.declared_users.clone().into_iter();
-        records.extend(declared.map(|(id, names)| MetadataRecord::DeclaredUsers { id, names }));
+        records.extend(declared.map(|(id, users)| MetadataRecord::DeclaredUsers { id, users }));
         for (name, credentials) in &self.users {
             let record = |credential| MetadataRecord::UserCredential { name: name.clone(), credential };
             records.extend(credentials.values().map(|credential| record(credential.as_ref().clone())));

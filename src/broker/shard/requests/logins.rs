@@ -91,6 +91,15 @@ impl Logins {
         Some(Endpoint { listener: listener.name.as_str().into(), host: host.as_str().into(), port })
     }
 
+    /// Whether a user was declared only for other listeners, of this broker or another one.
+    fn is_barred(&self, user: &str, listener: &str) -> bool {
+        let initial = &self.node.conf().initial;
+        match initial.users.iter().any(|it| it.name == user) {
+            true => initial.bars(user, listener),
+            false => self.node.view().read().is_user_limited(user),
+        }
+    }
+
     /// Processes a client's SASL message.
     pub(super) fn take_message(&self, identity: &Identity, message: &[u8]) -> SaslStep {
         let world = self.node.world();
@@ -100,7 +109,7 @@ impl Logins {
         let secret = self.node.conf().delegation_tokens.secret.as_ref();
         let context = LoginContext {
             users: cluster.users(),
-            is_barred: &|user| self.node.conf().initial.bars(user, &listener),
+            is_barred: &|user| self.is_barred(user, &listener),
             tokens: tokens.as_deref(),
             delegation_tokens: secret
                 .map(|secret| IssuedTokens { secret, tokens: cluster.delegation_tokens() }),
@@ -235,8 +244,7 @@ impl Logins {
                 *claimed = Some(user.clone());
                 let (_, matches) =
                     self.check_password(check, host, std::future::pending()).await.ok_or(Unavailable)?;
-                let is_barred =
-                    self.node.conf().initial.bars(user.name(), &net.listeners[settings.listener].name);
+                let is_barred = self.is_barred(user.name(), &net.listeners[settings.listener].name);
                 (matches && !is_barred).then_some(user).ok_or(Unknown("the user or the password is wrong"))
             }
         }

@@ -9,7 +9,7 @@ use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
 use ringlog_cluster::{Author, ClusterState};
 use ringlog_conf::TopicConf;
-use ringlog_conf::share::{LETTER_TOPIC_KEY, takes_letters};
+use ringlog_conf::share::{LETTER_COPY_KEY, LETTER_TOPIC_KEY, takes_letters};
 use ringlog_io::resize_work_memory;
 use ringlog_metrics::shares::LetterProblem;
 use ringlog_security::Principal;
@@ -235,9 +235,19 @@ impl Background {
         else {
             return Ok(());
         };
+        let source = view.topic_by_id(self.site.key.topic).map_or("", |it| &it.name);
+        // Nobody knows who has configured them at the source, so they must show no record to anybody new.
+        if user.as_str() == Author::OF_MIRROR {
+            let copies = view.group_configs().get(&self.site.group).and_then(|it| it.get(LETTER_COPY_KEY));
+            let reader = copies
+                .filter(|it| it.eq_ignore_ascii_case("true"))
+                .and_then(|_| view.acls().gains_by_copy(settings, source, target));
+            return reader.map_or(Ok(()), |reader| Err(LetterProblem::Other {
+                why: format!("a mirror has configured them, and {reader} may read {target} but not {source}; to allow that, set {LETTER_TOPIC_KEY} again"),
+            }));
+        }
         let authorizer =
             Authorizer { settings, acls: view.acls(), principal: &Principal::from_text(user.clone()), host };
-        let source = view.topic_by_id(self.site.key.topic).map_or("", |it| &it.name);
         let needs = [(AclOperation::Read, "read", source), (AclOperation::Write, "write", target)];
         match needs
             .into_iter()
@@ -246,7 +256,7 @@ impl Background {
             None => Ok(()),
             Some((_, verb, topic)) => Err(LetterProblem::Other {
                 why: format!(
-                    "{user} has configured them, and may not {verb} {topic}; grant that, or have another user change \
+                    "{user} has configured them, and may not {verb} {topic}; grant that, or have another user set \
                      {LETTER_TOPIC_KEY}"
                 ),
             }),

@@ -1,16 +1,15 @@
 //! The users in the JAAS configurations of Kafka's variables. As in Kafka, each may log in only on the listeners with PLAIN
 //! whose configuration names it.
 
-use super::super::initial::{InitialUser, LISTENERS_KEY, USERS_KEY, write_users};
+use super::super::initial::{InitialUser, LISTENERS_KEY, write_users};
 use super::super::jaas::{LoginModule, PLAIN_MODULE, SCRAM_MODULE};
 use super::super::layers::{LISTENER_PREFIX, NO_REFERENCES, has_reference};
 use super::super::listeners::SecurityProtocol;
 use super::Import;
 use super::cluster::parts;
 use super::variables::{ReadFile, asks_for_security};
-use ringlog_base::SortedMap;
 
-const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
+pub(super) const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
 /// The login modules whose mechanisms Ringlog has.
 const LOGIN_MODULES: [&str; 3] =
     [PLAIN_MODULE, SCRAM_MODULE, "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"];
@@ -87,24 +86,18 @@ impl<'a> Import<'a> {
 
     pub(super) fn users(&mut self, read: ReadFile<'_>) {
         let (all, listeners) = (self.declarations(read), self.sasl_listeners());
-        let mut users = SortedMap::<&str, (&str, Vec<&str>)>::new();
+        let mut users = Vec::new();
         for (listener, _) in listeners.iter().filter(|(_, has_plain)| *has_plain) {
             let find = |wanted| all.iter().find(|it| it.module.name == PLAIN_MODULE && it.listener == wanted);
-            let Some(Declaration { origin, module, .. }) =
-                find(Some(listener.to_lowercase())).or_else(|| find(None))
+            let Some(Declaration { module, .. }) = find(Some(listener.to_lowercase())).or_else(|| find(None))
             else {
                 continue;
             };
-            for (name, password) in module.users() {
-                let (known, places) = users.entry(name).or_insert((password, Vec::new()));
-                places.push(listener);
-                if *known != password {
-                    self.refuse(
-                        origin,
-                        "a user has one password here; give it the same on all listeners, or another name",
-                    );
-                }
-            }
+            let user = |(name, password): (&str, &str)| InitialUser {
+                name: name.to_owned(),
+                password: format!("{listener}:{password}"),
+            };
+            users.extend(module.users().map(user));
         }
         for Declaration { origin, module, .. } in &all {
             if !LOGIN_MODULES.contains(&module.name.as_str()) {
@@ -114,20 +107,13 @@ impl<'a> Import<'a> {
                 );
             } else if module.users().any(|(_, password)| has_reference(origin, password)) {
                 self.refuse(origin, NO_REFERENCES);
-            } else if module.users().any(|(name, _)| !users.contains_key(name)) {
+            } else if module.users().any(|(name, _)| !users.iter().any(|it| it.name == name)) {
                 let why = "as in Kafka, only the module of PLAIN declares users, for listeners with PLAIN";
                 self.missing.push(format!("{origin} in part: {why}; RINGLOG_INITIAL_USERS declares others"));
             }
         }
-        let pair = |name: &str, text: &str| InitialUser { name: name.to_owned(), password: text.to_owned() };
-        let limited = users.iter().filter(|(_, (_, places))| places.len() < listeners.len());
-        let places =
-            Vec::from_iter(limited.flat_map(|(name, (_, places))| places.iter().map(|it| pair(name, it))));
-        let passwords = Vec::from_iter(users.iter().map(|(name, (password, _))| pair(name, password)));
-        for (key, pairs) in
-            [(USERS_KEY, passwords), (LISTENERS_KEY, places)].iter().filter(|it| !it.1.is_empty())
-        {
-            self.set(key, write_users(pairs));
+        if !users.is_empty() {
+            self.set(LISTENERS_KEY, write_users(&users));
         }
     }
 }

@@ -33,6 +33,10 @@ const SECRET_FILES: [(&str, &str); 5] = [
     ("ssl.truststore.credentials", "ssl.truststore.password"),
 ];
 
+/// The variables that reach Java beside `KAFKA_OPTS`.
+const JAVA_OPTIONS: [&str; 4] =
+    ["EXTRA_ARGS", "JAVA_TOOL_OPTIONS", "KAFKA_HEAP_OPTS", "KAFKA_JVM_PERFORMANCE_OPTS"];
+
 /// Settings that restrict clients, although no word of theirs says so.
 pub(super) const GUARDS: [&str; 2] = ["delete.topic.enable", "errors.deadletterqueue.topic.name.prefix"];
 /// Beginnings of the words that mark a name as a demand for security.
@@ -121,6 +125,13 @@ impl ConfigLayers {
             ("peer.listen", variable_of("listeners")),
             (TOPICS_KEY, variable_of("create.topics")),
         ]);
+        let has_jaas = |(name, value): &&(String, String)| {
+            JAVA_OPTIONS.contains(&name.as_str()) && value.contains(super::users::JAAS_OPTION)
+        };
+        for (variable, options) in variables.iter().filter(has_jaas) {
+            *kafka.entry("opts".to_owned()).or_default() += &format!(" {options}");
+            sources.insert("opts", variable.clone());
+        }
         if let Some((variable, id)) =
             variables.iter().find(|(name, id)| name == "CLUSTER_ID" && !id.is_empty())
         {
@@ -490,6 +501,7 @@ mod tests {
         assert_eq!(start("%IN_PLAIN@P~user_a=a; %OUT_SCRAM___SHA___512@S~user_b=b;").unwrap(), "a:IN");
         assert_eq!(start("KAFKA@P~user_a=a; %OUT_SASL_ENABLED_MECHANISMS=SCRAM-SHA-512").unwrap(), "a:IN");
         assert_eq!(start("%IN_PLAIN@P~user_a=a; %OUT_PLAIN@P~user_a=other;"), None);
+        assert_eq!(start("EXTRA_ARGS=-Djava.security.auth.login.config=/jaas").unwrap(), "alice:INOUT");
     }
 
     #[test]

@@ -297,7 +297,15 @@ fn follow_group(
         return refuse(ErrorCode::InvalidRequest, "The settings or the mirror have changed meanwhile.");
     }
     super::check_config_change(state, &target, from, &to)?;
-    Ok(vec![MetadataRecord::GroupConfigs { group, configs: to }])
+    let has_author = state.metadata_version() >= crate::MetadataVersion::V0_5
+        && !to.is_empty()
+        && state.changes_letters(&group, &to);
+    let author = has_author.then(|| MetadataRecord::Author {
+        subject: crate::Authored::Letters(group.clone()),
+        author: crate::Author { user: crate::Author::OF_MIRROR.into(), host: Str::EMPTY },
+        amount: 0,
+    });
+    Ok([MetadataRecord::GroupConfigs { group, configs: to }].into_iter().chain(author).collect())
 }
 
 pub(super) fn raise_epoch(

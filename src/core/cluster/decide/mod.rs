@@ -106,14 +106,17 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::LimitReplicas { broker, count } => {
             done(vec![MetadataRecord::ReplicasMax { id: broker, count }])
         }
-        Command::DeclareUsers { broker, names } => done(users::declare(state, broker, names)),
+        Command::DeclareUsers { broker, users } => done(users::declare(state, broker, users)),
         Command::ForUser { author, command } => shares::decide_for(state, &author, *command),
         Command::SetConfigs { target, configs } => {
             configure(state, target, |now| replace_settings(now, configs))
         }
-        Command::EditConfigs { target, edits } => configure(state, target, |now| {
-            edits.iter().for_each(|(name, change)| apply_edit(now, name, change));
-        }),
+        Command::EditConfigs { target, edits } => {
+            let release = shares::release_letters(state, &target, &edits);
+            let edit = |now: &mut _| edits.iter().for_each(|(name, change)| apply_edit(now, name, change));
+            configure(state, target, edit)
+                .map(|(records, outcome)| (records.into_iter().chain(release).collect(), outcome))
+        }
         Command::CreateAcls { acls } => acls::create(state, acls),
         Command::DeleteAcls { filters } => acls::delete(state, &filters),
         Command::AlterUser { name, change } => users::alter(state, name, change),

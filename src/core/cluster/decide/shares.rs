@@ -2,8 +2,12 @@
 
 use super::{Decided, refuse};
 use crate::authors::{Author, Authored};
-use crate::{ClusterState, Command, CommandError, CommandOutcome, MetadataRecord, is_internal_topic};
+use crate::{
+    ClusterState, Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, MetadataRecord,
+    is_internal_topic,
+};
 use ringlog_base::{ErrorCode, NodeId, SortedMap};
+use ringlog_conf::share::LETTER_TOPIC_KEY;
 
 /// The replicas that some records give to each broker.
 fn new_replicas(records: &[MetadataRecord]) -> SortedMap<NodeId, u64> {
@@ -42,6 +46,11 @@ pub(super) fn decide_for(state: &ClusterState, author: &Author, command: Command
         decided => decided,
     };
     let mut authored = Vec::new();
+    for record in &mut records {
+        if let MetadataRecord::Author { author: nobody, .. } = record {
+            *nobody = author.clone();
+        }
+    }
     match records.iter().find(|it| !matches!(it, MetadataRecord::Topic { .. })) {
         Some(MetadataRecord::Partition { topic, .. }) => {
             let (subject, new) = (Authored::Topic(*topic), new_replicas(&records).values().sum::<u64>());
@@ -72,6 +81,23 @@ pub(super) fn decide_for(state: &ClusterState, author: &Author, command: Command
     let record = |(subject, amount)| MetadataRecord::Author { subject, author: author.clone(), amount };
     records.extend(authored.into_iter().map(record));
     Ok((records, outcome))
+}
+
+/// Whoever names a group's topic for dead letters takes them over from their author, even with the same name.
+pub(super) fn release_letters(
+    state: &ClusterState,
+    target: &ConfigTarget,
+    edits: &[(String, ConfigEdit)],
+) -> Option<MetadataRecord> {
+    let ConfigTarget::Group(group) = target else { return None };
+    let names_topic =
+        |(key, edit): &(String, _)| key == LETTER_TOPIC_KEY && matches!(edit, ConfigEdit::Set(_));
+    state.author_of_letters(group).filter(|_| edits.iter().any(names_topic))?;
+    Some(MetadataRecord::Author {
+        subject: Authored::Letters(group.clone()),
+        author: Author::default(),
+        amount: 0,
+    })
 }
 
 /// No user may have more than is left for the others.

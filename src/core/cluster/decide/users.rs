@@ -40,9 +40,9 @@ fn remove_tokens(state: &ClusterState, user: &Principal) -> Vec<MetadataRecord> 
 }
 
 /// A user that one broker's list has dropped goes at once, although the others may still have the old list.
-pub(super) fn declare(state: &ClusterState, id: NodeId, names: Vec<Str>) -> Vec<MetadataRecord> {
-    let kept: SortedSet<&Str> = names.iter().collect();
-    let dropped: SortedSet<&Str> = state.declared_users(id).iter().filter(|it| !kept.contains(it)).collect();
+pub(super) fn declare(state: &ClusterState, id: NodeId, users: crate::DeclaredUsers) -> Vec<MetadataRecord> {
+    let dropped: SortedSet<&Str> =
+        state.declared_users(id).keys().filter(|it| !users.contains_key(*it)).collect();
     let is_dropped = |user: &Principal| user.is_user() && dropped.contains(&Str::from(user.name()));
     let tokens =
         state.delegation_tokens().values().filter(|it| is_dropped(&it.owner) || is_dropped(&it.requester));
@@ -55,11 +55,12 @@ pub(super) fn declare(state: &ClusterState, id: NodeId, names: Vec<Str>) -> Vec<
         );
     }
     for (&other, old) in state.declared_users.iter().filter(|(other, _)| **other != id) {
-        let names: Vec<Str> = old.iter().filter(|it| !dropped.contains(it)).cloned().collect();
-        records.extend((names != *old).then_some(MetadataRecord::DeclaredUsers { id: other, names }));
+        let mut users = old.clone();
+        users.retain(|name, _| !dropped.contains(name));
+        records.extend((users != *old).then_some(MetadataRecord::DeclaredUsers { id: other, users }));
     }
     records
-        .extend((names != state.declared_users(id)).then_some(MetadataRecord::DeclaredUsers { id, names }));
+        .extend((users != *state.declared_users(id)).then_some(MetadataRecord::DeclaredUsers { id, users }));
     records
 }
 

@@ -1,6 +1,6 @@
-//! What one user may see, as a value of its own for the threads that build pages.
+//! What users may see.
 
-use super::{AclFilter, AclIndex, AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
+use super::{AclFilter, AclIndex, AclOperation, Authorizer, CLUSTER_NAME, PatternFilter, ResourceType};
 use crate::Principal;
 use ringlog_conf::AuthorizerSettings;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ struct Rights {
     host: String,
 }
 
-/// The default sees everything.
+/// What one user may see, as a value of its own for the threads that build pages. The default sees everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sight(Option<Arc<Rights>>);
 
@@ -70,6 +70,37 @@ impl Sight {
     fn has(&self, resource: ResourceType, name: &str) -> bool {
         self.0.as_deref().is_none_or(|Rights { settings, acls, principal, host }| {
             Authorizer { settings, acls, principal, host }.allows(AclOperation::Describe, resource, name)
+        })
+    }
+}
+
+impl AclIndex {
+    /// A principal that may read the topic `copy`, but not the topic `original`.
+    #[must_use]
+    pub fn gains_by_copy(
+        &self,
+        settings: &AuthorizerSettings,
+        original: &str,
+        copy: &str,
+    ) -> Option<Principal> {
+        let filter = AclFilter {
+            resource: Some(ResourceType::Topic),
+            pattern: PatternFilter::Match,
+            name: Some(copy.into()),
+            ..AclFilter::default()
+        };
+        let named = self.select(&filter).map(|acl| (acl.principal, acl.host.text().clone()));
+        named.chain([("User:*".into(), "*".into())]).find_map(|(name, hosts)| {
+            // The first address of a range stands for all.
+            let (principal, host) = (Principal::from_text(name), hosts.split('/').next().unwrap_or_default());
+            let reads = |topic| {
+                Authorizer { settings, acls: self, principal: &principal, host }.allows(
+                    AclOperation::Read,
+                    ResourceType::Topic,
+                    topic,
+                )
+            };
+            (reads(copy) && !reads(original)).then_some(principal)
         })
     }
 }

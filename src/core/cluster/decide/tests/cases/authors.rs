@@ -57,7 +57,8 @@ fn whoever_changes_the_dead_letters_answers_for_them() {
     assert_eq!(set(Some("a"), copy, "true").as_deref(), Some("a"));
     assert_eq!(set(None, "share.order", "none").as_deref(), Some("a"));
     assert_eq!(set(Some("b"), topic, "others").as_deref(), Some("b"));
-    assert_eq!(set(None, topic, "letters"), None);
+    assert_eq!(set(Some("a"), topic, "others").as_deref(), Some("a"), "the same value takes them over");
+    assert_eq!(set(None, topic, "others"), None);
 }
 
 #[test]
@@ -75,8 +76,9 @@ fn a_user_goes_with_the_first_list_that_drops_it() {
     for (broker, names, left) in
         [(1, "a b", "a b own"), (2, "a b", "a b own"), (1, "a", "a own"), (2, "", "own")]
     {
-        let names = names.split_whitespace().map(Into::into).collect();
-        assert!(it.run_as(None, Command::DeclareUsers { broker: NodeId(broker), names }));
+        let users = names.split_whitespace().map(|it| (it.into(), broker == 1)).collect();
+        assert!(it.run_as(None, Command::DeclareUsers { broker: NodeId(broker), users }));
         assert_eq!(Vec::from_iter(it.0.users().keys().map(Str::as_str)).join(" "), left);
+        assert_eq!(it.0.is_user_limited("a"), !names.is_empty());
     }
 }
