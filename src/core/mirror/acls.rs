@@ -1,6 +1,6 @@
 //! Which ACLs a mirror keeps here: the source's, as far as they concern what it copies (`docs/adr/0053-mirrors.md`).
 
-use crate::coverage::ACLS;
+use crate::coverage::{ACLS, REVOKED_ACLS};
 use crate::{Findings, Selection, SourceView};
 use ringlog_admin::acls::Acl;
 use ringlog_base::limits::ACLS_PER_METADATA_ENTRY;
@@ -76,7 +76,7 @@ pub fn may_remove(
         plural(count, "ACL"),
         missing.name
     );
-    findings.error("revoked ACLs", text);
+    findings.error(REVOKED_ACLS, text);
     false
 }
 

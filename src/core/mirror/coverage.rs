@@ -16,6 +16,7 @@ pub const MIRROR: &str = "mirror";
 pub const SOURCE: &str = "source";
 pub const GROUPS: &str = OmittedSubject::GROUPS;
 pub const ACLS: &str = OmittedSubject::ACLS;
+pub const REVOKED_ACLS: &str = "revoked ACLs";
 pub const GROUP_SETTINGS: &str = OmittedSubject::GROUP_SETTINGS;
 pub const HIDDEN: &str = OmittedSubject::HIDDEN;
 pub const UNLISTED: &str = OmittedSubject::UNLISTED;
@@ -185,7 +186,11 @@ fn add_progress(cluster: &ClusterState, mirror: &str, reports: &Reports, coverag
         }
     }
     if rules.copies_acls {
-        coverage.raise(ACLS, general);
+        let differs = |(subject, state): (&String, &State)| {
+            *state > State::Accepted && (Subject::of(subject) == Subject::Acl || subject == REVOKED_ACLS)
+        };
+        let own = if coverage.states.iter().any(differs) { State::Behind } else { State::Complete };
+        coverage.raise(ACLS, general.max(own));
     }
 }
 
