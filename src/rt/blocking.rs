@@ -9,6 +9,7 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::task::{Poll, Waker};
 
@@ -157,7 +158,22 @@ impl Drop for PendingCallGuard<'_> {
     }
 }
 
-fn start_thread(name: &str, has_low_priority: bool) -> Sender<Job> {
+/// Takes the jobs for which no thread can be started any more, because the process has reached its limit on threads.
+static SPARE_THREAD: OnceLock<Option<JobQueue>> = OnceLock::new();
+
+/// Call this before the shards start.
+pub(super) fn start_spare_thread() {
+    SPARE_THREAD.get_or_init(|| try_start_thread("spare", false));
+}
+
+fn start_thread(name: &str, has_low_priority: bool) -> JobQueue {
+    let started = try_start_thread(name, has_low_priority);
+    started
+        .or_else(|| SPARE_THREAD.get()?.clone())
+        .expect("a process without its spare thread has no shards either")
+}
+
+fn try_start_thread(name: &str, has_low_priority: bool) -> Option<JobQueue> {
     let (sender, jobs) = channel::<Job>();
     let run = move || {
         if has_low_priority {
@@ -165,7 +181,5 @@ fn start_thread(name: &str, has_low_priority: bool) -> Sender<Job> {
         }
         jobs.into_iter().for_each(|job| job());
     };
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
-    thread.expect("the process may start a thread");
-    sender
+    super::spawn_helper(name, run).ok().map(|()| sender)
 }

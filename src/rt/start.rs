@@ -164,6 +164,7 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         return Err(StartError::Descriptors { limit, needed });
     }
     grow_descriptor_table(limit);
+    super::blocking::start_spare_thread();
     Ok(PreparedConf {
         clock: ProcessClock::start(),
         dirs: prepare_dirs(conf, limit)?,
