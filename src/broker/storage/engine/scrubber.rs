@@ -34,14 +34,14 @@ const LISTINGS_PER_TICK: usize = 4;
 /// The scrubber of one shard.
 pub(super) struct Scrubber {
     engine: Rc<Engine>,
-    /// This shard's share of the scrubber's rate. Never 0.
+    /// The rate of all scrubbers on this disk. Never 0.
     bytes_per_second: u64,
 }
 
 impl Scrubber {
     /// Starts the tasks, unless the scrubber is turned off.
     pub(super) fn start(engine: &Rc<Engine>) {
-        let bytes_per_second = engine.conf.scrub_bytes_per_second.div_ceil(u64::from(engine.conf.shards));
+        let bytes_per_second = engine.conf.scrub_bytes_per_second;
         if bytes_per_second > 0 {
             let scrubber = || Scrubber { engine: engine.clone(), bytes_per_second };
             engine.world.spawn(scrubber().scrub_task());
@@ -117,9 +117,9 @@ impl Scrubber {
         let world = &self.engine.world;
         let cost_bytes = (bytes as u64).max(u64::from(reads) * READ_COST_BYTES);
         let at_rate = Duration::from_nanos(cost_bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
-        let took = world.mono() - *began;
+        let turn = self.engine.disk.pay_scrubbing(*began, at_rate);
         let share = self.engine.pause_after(Background::Scrubbing, bytes, reads, *began);
-        world.sleep(at_rate.saturating_sub(took).max(share.min(PAUSE_MIN))).await;
+        world.sleep(turn.saturating_sub(world.mono()).max(share.min(PAUSE_MIN))).await;
         *began = world.mono();
     }
 
