@@ -173,7 +173,7 @@ fn answer(context: &Context<'_>, results: Changed<CreatableTopic, Topic>) -> Pla
 pub(super) const QUOTA_ERROR_FROM: i16 = 6;
 
 /// Kafka's message for a request that needs more than `RECORDS_PER_PROPOSAL_MAX` metadata records.
-pub(super) const EXCESSIVE: &str = "Unable to perform excessively large batch operation.";
+pub(super) const EXCESSIVE: &str = "Unable to perform excessively large batch operation. One request can create 10,000 topics and partitions; add further partitions with further requests.";
 
 /// Number of metadata records that creating a topic takes.
 fn records(context: &Context<'_>, topic: &CreatableTopic) -> usize {
