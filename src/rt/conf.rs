@@ -30,6 +30,8 @@ const _: () = assert!(RECEIVE_BYTES_MAX > 2 * ringlog_base::limits::FRAME_BYTES_
 pub struct RtConf {
     /// Number of shards; may exceed the number of processors.
     pub shards: u16,
+    /// Only this many shards, the first ones, have memory for files.
+    pub owners: u16,
     /// Whether to pin each shard to one processor. Shards are never pinned if there are more processors than shards.
     pub pin: bool,
     /// Whether the shards use io_uring. `None` takes the choice from `RINGLOG_IO_BACKEND`, for programs without the
@@ -92,6 +94,7 @@ impl RtConf {
     pub fn new(shards: u16, data_dir: impl Into<PathBuf>) -> Self {
         RtConf {
             shards,
+            owners: shards,
             pin: true,
             backend: None,
             logs_fallback: false,

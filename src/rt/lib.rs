@@ -88,8 +88,8 @@ pub use ring_access::{RingRefusal, check_ring_access};
 pub use run::run;
 pub use service_manager::{NOTIFY_SOCKET, ServiceManager};
 pub use start::{
-    LARGE_RING_MEMLOCK_BYTES_MIN, MEMLOCK_BYTES_MIN, RAISE_MEMLOCK, StartError, descriptors_needed,
-    probe_direct_io,
+    LARGE_RING_MEMLOCK_BYTES_MIN, MEMLOCK_BYTES_MIN, RAISE_MEMLOCK, StartError, descriptors_max,
+    descriptors_needed, probe_direct_io,
 };
 pub use stop::{Stop, StopSignals, spawn_helper};
 pub use thread_waker::TickTrigger;

@@ -174,7 +174,11 @@ struct Shards {
 fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) -> Result<Shards, StartError> {
     let gate = Arc::new(StartGate::default());
     let (sender, statuses) = channel();
-    let processors = if conf.pin { processors_to_pin(conf.shards, processors()) } else { Vec::new() };
+    let processors = if conf.pin {
+        processors_to_pin(conf.shards, processors(), super::start::first_sibling)
+    } else {
+        Vec::new()
+    };
     let wakers = (0..conf.shards).map(|_| ThreadWaker::new().map(Arc::new)).collect::<Result<Vec<_>, _>>();
     let wakers = wakers.map_err(StartError::Ring)?;
     let mut threads = Vec::new();
@@ -184,7 +188,10 @@ fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) ->
             spin_policy: SpinPolicy::new(conf.spin),
             idle_tick: conf.idle_tick,
             precise_timers: conf.precise_timers,
-            conf: prepared.clone(),
+            conf: match index < usize::from(conf.owners) {
+                true => prepared.clone(),
+                false => PreparedConf { file_memory_bytes: 0, prefault_bytes_max: 0, ..prepared.clone() },
+            },
             reporter: StatusReporter(sender.clone(), conf.signals.then(SignalWaiter::this_thread)),
             gate: Arc::clone(&gate),
         };
@@ -214,7 +221,10 @@ impl ShardThread {
         start: ShardStart,
     ) -> Result<Self, String> {
         if start.conf.uses_uring {
-            let thread = builder(processor).spawn(move || root(start));
+            let thread = builder().spawn(move || {
+                processor.into_iter().for_each(pin_thread);
+                root(start)
+            });
             return thread.map(ShardThread::Glommio).map_err(|error| error.to_string());
         }
         let thread = std::thread::Builder::new().name(format!("shard-{}", index + 1)).spawn(move || {
@@ -237,8 +247,9 @@ impl ShardThread {
     }
 }
 
-fn builder(processor: Option<usize>) -> LocalExecutorBuilder {
-    LocalExecutorBuilder::new(processor.map_or(Placement::Unbound, Placement::Fixed))
+/// glommio would parse the whole topology to pin a thread, and panics if that is hidden.
+fn builder() -> LocalExecutorBuilder {
+    LocalExecutorBuilder::new(Placement::Unbound)
         .name("shard")
         .io_memory(IO_MEMORY_BYTES)
         .ring_depth(RING_DEPTH)
@@ -269,7 +280,7 @@ where
     if precise_timers {
         disable_timer_slack();
     }
-    let mesh = RtMesh::new(mesh);
+    let mesh = RtMesh::new(mesh, conf.metrics.of(usize::from(shard.0)).runtime.clone());
     let exchanged = mesh.clone();
     let world = match RtWorld::new(shard, &conf, Arc::clone(&waker), Box::new(move || exchanged.exchange())) {
         Ok(world) => world,

@@ -40,7 +40,6 @@ pub const LARGE_RING_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 /// File descriptors that a shard uses itself, not counting connections and files.
 const DESCRIPTORS_PER_SHARD: u64 = 12;
-/// Each shard has a journal in each log directory.
 const DESCRIPTORS_PER_JOURNAL: u64 = 4;
 
 /// The initial size of the file descriptor table. Each entry takes 8 bytes of kernel memory.
@@ -158,8 +157,10 @@ pub(super) struct PreparedConf {
 
 /// Checks all requirements that can be checked before a shard runs. Raises soft limits to their hard limits.
 pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
-    let (limit, needed) =
-        (raise_limit(libc::RLIMIT_NOFILE), descriptors_needed(conf.shards, 1 + conf.more_dirs.len()));
+    let (limit, needed) = (
+        raise_limit(libc::RLIMIT_NOFILE),
+        descriptors_needed(conf.shards, conf.owners, 1 + conf.more_dirs.len()),
+    );
     if limit < needed {
         return Err(StartError::Descriptors { limit, needed });
     }
@@ -257,18 +258,38 @@ pub(super) fn pin_thread(processor: usize) {
 ///
 /// Shards aren't pinned if there are fewer shards than processors, as in a container with a CPU limit. Pinning would
 /// then put every broker on the machine on the same first few processors.
-pub(super) fn processors_to_pin(shards: u16, processors: Vec<usize>) -> Vec<usize> {
-    if usize::from(shards) < processors.len() { Vec::new() } else { processors }
+pub(super) fn processors_to_pin(
+    shards: u16,
+    processors: Vec<usize>,
+    first_sibling: fn(usize) -> Option<usize>,
+) -> Vec<usize> {
+    if usize::from(shards) < processors.len() {
+        return Vec::new();
+    }
+    // The first shards own the partitions, so each of them gets a core before any core gets a second shard.
+    let is_second = |processor: &usize| first_sibling(*processor).is_some_and(|first| first != *processor);
+    let (seconds, firsts): (Vec<_>, Vec<_>) = processors.into_iter().partition(is_second);
+    [firsts, seconds].concat()
 }
 
-/// The number of file descriptors that shards need with this many log directories, without connections and partitions.
+/// The lowest processor of the same core. `None` if the topology is hidden.
+pub(super) fn first_sibling(processor: usize) -> Option<usize> {
+    let list =
+        fs::read_to_string(format!("/sys/devices/system/cpu/cpu{processor}/topology/thread_siblings_list"))
+            .ok()?;
+    list.trim().split([',', '-']).next()?.parse().ok()
+}
+
+/// The lowest limit on file descriptors under which these shards serve some clients. Clients can't use its last quarter.
 #[must_use]
-pub fn descriptors_needed(shards: u16, dirs: usize) -> u64 {
-    u64::from(shards) * (DESCRIPTORS_PER_SHARD + DESCRIPTORS_PER_JOURNAL * dirs as u64) + 64
+pub fn descriptors_needed(shards: u16, owners: u16, dirs: usize) -> u64 {
+    let journals = u64::from(owners) * dirs as u64;
+    (u64::from(shards) * DESCRIPTORS_PER_SHARD + journals * DESCRIPTORS_PER_JOURNAL + 64) * 4 / 3
 }
 
 /// The number of file descriptors that this process may have.
-pub(super) fn descriptors_max() -> u64 {
+#[must_use]
+pub fn descriptors_max() -> u64 {
     raise_limit(libc::RLIMIT_NOFILE)
 }
 
@@ -411,8 +432,10 @@ mod tests {
 
     #[test]
     fn brokers_that_share_a_machine_do_not_crowd_its_first_processors() {
-        assert_eq!(processors_to_pin(2, vec![4, 5]), [4, 5]);
-        assert_eq!(processors_to_pin(3, vec![4, 5]), [4, 5]);
-        assert_eq!(processors_to_pin(2, (0..64).collect()), [0; 0]);
+        assert_eq!(processors_to_pin(2, vec![4, 5], |_| None), [4, 5]);
+        assert_eq!(processors_to_pin(3, vec![4, 5], |_| None), [4, 5]);
+        assert_eq!(processors_to_pin(2, (0..64).collect(), Some), [0; 0]);
+        assert_eq!(processors_to_pin(4, vec![0, 1, 2, 3], |it| Some(it / 2 * 2)), [0, 2, 1, 3]);
+        assert_eq!(processors_to_pin(4, vec![0, 1, 2, 3], |it| Some(it % 2)), [0, 1, 2, 3]);
     }
 }

@@ -54,6 +54,8 @@ pub struct SimNode {
     conf: Rc<BrokerConf>,
     /// The number of shards of the next process.
     pub shards: Cell<u16>,
+    /// The further shards, which own no partitions.
+    extra_shards: u16,
     /// The object store of the next processes, if they have one.
     pub(super) bucket: OnceCell<Bucket>,
     host: Host,
@@ -115,6 +117,7 @@ impl SimNode {
             mounted: RefCell::default(),
             conf: Rc::new(conf),
             shards: Cell::new(shards),
+            extra_shards: if exec.chance(40) { u16::try_from(exec.below(7)).expect("small") } else { 0 },
             bucket: OnceCell::new(),
             host,
             process: Cell::new(TaskGroup(0)),
@@ -223,7 +226,10 @@ impl SimNode {
             let node = self.clone();
             self.network.listen(&format!("{}:{}", endpoint.host, endpoint.port), self.host(), move |end| {
                 let shards = node.running.borrow();
-                match shards.get(usize::try_from(node.exec.below(node.shards.get().into())).expect("small")) {
+                match shards.get(
+                    usize::try_from(node.exec.below((node.shards.get() + node.extra_shards).into()))
+                        .expect("small"),
+                ) {
                     Some(shard) => node
                         .exec
                         .spawn(node.process.get(), shard.clone().serve(Box::new(end.checking_fetches()), 0)),
@@ -237,7 +243,7 @@ impl SimNode {
     fn create_shards(&self) -> Vec<Shard> {
         let group = self.network.next_process();
         self.process.set(group);
-        let mounted = mount(&self.exec, &self.volumes.borrow(), self.shards.get());
+        let mounted = mount(&self.exec, &self.volumes.borrow(), self.shards.get() + self.extra_shards);
         let clean_epoch = self.clean_epoch.take().filter(|_| mounted.was_clean);
         *self.mounted.borrow_mut() = Some(mounted.clone());
         let world = || {
@@ -249,7 +255,7 @@ impl SimNode {
                 host: self.host(),
             })
         };
-        let meshes = SimMesh::of(&self.exec, self.shards.get()).into_iter();
+        let meshes = SimMesh::of(&self.exec, self.shards.get() + self.extra_shards).into_iter();
         let (pools, loads): (_, Vec<_>) = (
             self.conf.memory.new_pools(),
             mounted.used.iter().map(|_| SharedDisk::new(self.shards.get())).collect(),
@@ -277,6 +283,7 @@ impl SimNode {
         Shard::new(ShardSetup {
             world,
             mesh: Rc::new(mesh),
+            owners: self.shards.get(),
             conf: self.conf.clone(),
             node: NodeInfo {
                 id: self.id(),

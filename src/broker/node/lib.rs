@@ -37,6 +37,7 @@ mod mount_points;
 pub mod new_users;
 mod recent_log;
 pub mod restore;
+mod shard_counts;
 mod shard_thread;
 mod sockets;
 mod start;
@@ -47,7 +48,8 @@ mod watch;
 pub use data_dir::{new_cluster_id, refuse_kafka};
 pub use log_dirs::format_dir;
 pub use recent_log::RecentLog;
-pub use start::{LogForShard, Node, shard_count};
+pub use shard_counts::{owner_count, shard_count};
+pub use start::{LogForShard, Node};
 
 fn millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)

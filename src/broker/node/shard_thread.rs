@@ -62,6 +62,7 @@ pub(crate) struct ShardContext {
     /// The number of shards. It is counted before the shards are pinned, because a pinned thread sees only one
     /// processor.
     pub(crate) shards: u16,
+    pub(crate) owners: u16,
     pub(crate) metrics: Registry,
     pub(crate) pools: Pools,
     pub(crate) time: ringlog_shard::SharedTime,
@@ -188,6 +189,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
                 DirSetup { files: world.files_in(index), path, disk, is_new }
             })
             .collect(),
+        owners: ctx.owners,
         cluster_id: ctx.cluster_id.clone(),
         peer_secrets: ctx.peer_secrets.clone(),
         token_verifiers: ctx.token_verifiers.clone(),
@@ -245,7 +247,8 @@ async fn serve(
         return Ok(ShardEnd::Early);
     }
     let starts = if shard.is_first() && !ctx.is_new { record_start(ctx, world).await? } else { Vec::new() };
-    if let Some(peers) = &ctx.peers {
+    // Other nodes come for partitions or for the first shard.
+    if let Some(peers) = ctx.peers.as_ref().filter(|_| id.0 < ctx.owners) {
         // Accept peers right away, because the shard needs other nodes to become ready.
         let (shard, spawning) = (shard.clone(), world.clone());
         let on_stream = move |stream| spawning.spawn_boxed(shard.clone().serve_peer(Box::new(stream)));

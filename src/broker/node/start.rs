@@ -10,6 +10,7 @@ use crate::initial::Opening;
 use crate::log_dirs::NodeDirs;
 use crate::shard_thread::{ShardContext, ShardEnd, StartBarrier, run_shard};
 use crate::{RecentLog, starts};
+use crate::{owner_count, shard_count};
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
 use ringlog_base::memory::PoolKind;
 
@@ -52,7 +53,7 @@ impl Node {
     /// # Errors
     /// A message for the operator.
     pub fn open(mut conf: BrokerConf, log: LogForShard, recent_log: RecentLog) -> Result<Self, String> {
-        let shards = shard_count(&conf);
+        let (shards, owners) = (shard_count(&conf), owner_count(&conf));
         let dirs = NodeDirs::open(&conf, shards)?;
         let paths: Vec<PathBuf> = dirs.used.iter().map(|dir| dir.path.clone()).collect();
         // Commands look for the socket in the first entry of `log.dirs`, whatever disk is mounted there.
@@ -63,7 +64,7 @@ impl Node {
         let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
         let certificates = CertificateEnds::default();
         let clients = bind_clients(&mut conf, shards, &limiter, &certificates)?;
-        let (peers, peer_tls) = bind_peers(&conf, shards, &certificates)?.unzip();
+        let (peers, peer_tls) = bind_peers(&conf, owners, &certificates)?.unzip();
         let pools = conf.memory.new_pools();
         let metrics = Registry::new(shards).with_pools(pools.clone()).with_dirs(dirs.state.clone());
         let mut rt = runtime_conf(&conf, shards, &paths, &metrics);
@@ -81,6 +82,7 @@ impl Node {
             limiter,
             peers,
             shards,
+            owners,
             stop: rt.stop.clone(),
             rejection: OnceLock::new(),
             service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
@@ -91,7 +93,7 @@ impl Node {
             pools,
             time: ringlog_shard::SharedTime::default(),
             certificates,
-            disks: dirs.are_new().into_iter().map(|is_new| (SharedDisk::new(shards), is_new)).collect(),
+            disks: dirs.are_new().into_iter().map(|is_new| (SharedDisk::new(owners), is_new)).collect(),
             objects: conf
                 .remote
                 .url
@@ -196,15 +198,16 @@ fn end(ctx: &ShardContext, dirs: &NodeDirs, ends: Vec<Result<ShardEnd, String>>)
 
 fn runtime_conf(conf: &BrokerConf, shards: u16, dirs: &[PathBuf], metrics: &Registry) -> RtConf {
     let mut rt = RtConf::new(shards, &dirs[0]);
+    rt.owners = owner_count(conf);
     rt.more_dirs = dirs[1..].to_vec();
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
     rt.spin = conf.spin;
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
-    rt.file_memory_bytes = memory / usize::from(shards) + FILE_MEMORY_BYTES;
+    rt.file_memory_bytes = memory / usize::from(rt.owners) + FILE_MEMORY_BYTES;
     // `FILE_MEMORY_BYTES` is a reserve and isn't prefaulted, or the resident memory would grow with the number of
     // shards.
-    rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
+    rt.prefault_bytes_max = (memory / usize::from(rt.owners)).max(1);
     rt.resident_bytes_max = Some(conf.memory.total_bytes);
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards);
     rt.unreserved_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
@@ -216,16 +219,6 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, dirs: &[PathBuf], metrics: &Regi
         FlushScopeChoice::File => Some(FlushScope::File),
     };
     rt
-}
-
-/// The number of shards that a node with this configuration has on this machine.
-#[must_use]
-pub fn shard_count(conf: &BrokerConf) -> u16 {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    match conf.shards {
-        0 => u16::try_from(cores).unwrap_or(u16::MAX).min(ringlog_base::limits::SHARDS_MAX),
-        shards => shards,
-    }
 }
 
 fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, String> {

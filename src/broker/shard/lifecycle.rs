@@ -87,6 +87,7 @@ impl Shard {
             clean_epoch,
             shard_id,
             shards,
+            owners: setup.owners,
             pools,
             time,
             audit,
@@ -101,10 +102,8 @@ impl Shard {
         let requests = Requests::new(node.clone(), room, mesh.clone(), setup.token_verifiers, tables.stages);
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
         let shares = Shares::new(node.clone(), partitions.share_log());
-        let interbroker = InterBroker::new(node.clone());
-        let replication = Replication::new(node.clone());
+        let (interbroker, replication) = (InterBroker::new(node.clone()), Replication::new(node.clone()));
         let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.storage().append_room());
-
         let metadata = Metadata::new(node.clone(), writer, dirs, profile.clone(), tables.node);
         let members = metadata.clone();
         let address_of = Rc::new(move |id| members.address_of(id));
@@ -143,7 +142,9 @@ impl Shard {
             world.spawn(self.clone().inbox_task());
             world.spawn(self.clone().overflow_task());
             world.spawn(self.0.partitions.replicas().busy_topics().clone().forget_task(world.clone()));
-            self.0.partitions.start();
+            if self.0.node.is_owner() {
+                self.0.partitions.start();
+            }
             self.0.coordinators.start();
             self.0.replication.start();
             self.0.mirrors.start();
@@ -236,7 +237,7 @@ impl Shard {
         let timeout = timeout.max(FLUSH_TIMEOUT);
         // Until all shards have drained, their clients' requests may still append here.
         node.within(timeout, self.0.drained.reach(node.shards())).await;
-        partitions.storage().close(timeout).await
+        !node.is_owner() || partitions.storage().close(timeout).await
     }
 
     /// Waits until all log directories of this broker have failed and other brokers have had time to take over. Completes only

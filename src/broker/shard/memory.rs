@@ -1,7 +1,7 @@
 //! Reports the usage of the broker's memory pools in metrics and log messages.
 //!
-//! The pools that can borrow are charged directly. The other pools are divided
-//! evenly among the shards, and each shard enforces its share without shared counters. `MemoryReport` adds up the usage
+//! The pools that can borrow are charged directly, and responses and fetch sessions by an `Allowance`. The other pools are
+//! divided evenly, and each shard enforces its share without shared counters. `MemoryReport` adds up the usage
 //! of these shares for the metrics.
 
 use super::Shard;
@@ -33,14 +33,12 @@ impl MemoryReport {
         let parts = &self.shard.0;
         let (node, runtime) = (&parts.node, &parts.runtime_metrics);
         let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
-        let (storage, (responses, sessions)) =
-            (parts.partitions.storage().memory_use(), parts.requests.memory_use());
+        let storage = parts.partitions.storage().memory_use();
+        parts.requests.publish_memory();
         for (kind, bytes) in [
             (PoolKind::Cache, storage.cache_bytes),
             (PoolKind::Appends, storage.append_bytes),
             (PoolKind::Compaction, storage.compaction_bytes),
-            (PoolKind::Responses, responses),
-            (PoolKind::FetchSessions, sessions),
             (PoolKind::Replication, parts.replication.reply_bytes() + size(runtime.peer_receive_bytes.get())),
             (
                 PoolKind::Connections,

@@ -20,6 +20,8 @@ use std::sync::Arc;
 pub struct ShardSetup {
     pub world: World,
     pub mesh: Rc<dyn Mesh<ShardMessage>>,
+    /// The number of shards that own partitions.
+    pub owners: u16,
     pub conf: Rc<BrokerConf>,
     /// What this broker reports to clients about itself.
     pub node: NodeInfo,

@@ -96,6 +96,9 @@ pub const METADATA_FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of shards in one process.
 pub const SHARDS_MAX: u16 = 256;
 
+/// The most shards that own partitions, unless the operator asks for more.
+pub const OWNERS_DEFAULT_MAX: u16 = 16;
+
 /// The number of requests that each client connection may have in progress. Beyond it, the shard stops reading from the
 /// connection, unless the requests are small and few connections have so many.
 pub const PIPELINE_MAX: usize = 64;

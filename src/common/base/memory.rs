@@ -11,9 +11,11 @@
 //! All shards share the counters of a pool without a lock. Two shards may be granted the same free memory at the same
 //! time, so a pool can be exceeded by one allocation per shard.
 
+mod allowance;
 mod ledger;
 mod work;
 
+pub use allowance::Allowance;
 pub use ledger::Ledger;
 pub use work::WorkMemory;
 

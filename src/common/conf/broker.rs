@@ -177,6 +177,8 @@ pub struct BrokerConf {
     pub initial: InitialState,
     /// Number of shards; 0 for one per core.
     pub shards: u16,
+    /// The shards that own partitions; 0 if the disks decide.
+    pub partition_shards: u16,
     pub durability: DurabilityLevel,
     pub compression_type: String,
     pub flush_scope: FlushScopeChoice,
@@ -226,9 +228,8 @@ impl BrokerConf {
     /// One message for each problem, with the setting, its value, its source and how to fix it.
     pub fn check(layers: ConfigLayers, memory_bytes: u64) -> Result<Self, Vec<String>> {
         let mut problems = layers.problems().to_vec();
-        if layers.value("listen").0.is_empty() {
-            problems.push("listen: must not be empty; give HOST:PORT".to_owned());
-        }
+        let lacks_address = layers.value("listen").0.is_empty();
+        problems.extend(lacks_address.then(|| "listen: must not be empty; give HOST:PORT".to_owned()));
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -272,6 +273,7 @@ impl BrokerConf {
             data_dir: layers.log_dirs().remove(0),
             log_dirs: layers.log_dirs(),
             shards: u16::try_from(int("shards")).expect("checked"),
+            partition_shards: u16::try_from(int("partition.shards")).expect("checked"),
             durability: durability_level(layers.value("durability").0),
             compression_type: layers.value("compression.type").0.to_owned(),
             flush_scope: flush_scope(layers.value("flush.scope").0),

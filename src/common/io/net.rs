@@ -105,6 +105,9 @@ pub trait FrameReader {
     /// Counts a client's connection, and the memory of its next frames, towards the share of a user. If there are too
     /// many connections, the user who has the most loses one, which may be this connection.
     fn bill_to(&mut self, user: Holder);
+
+    /// Says that the connection carries records. New connections prefer the shards that have few such.
+    fn set_busy(&mut self) {}
 }
 
 /// Observes the peer of a connection without reading from it.

@@ -10,6 +10,7 @@ table! {
     /// Metrics of one shard's runtime. Counters start at 0 when the process starts.
     RuntimeMetrics, RuntimeSnapshot;
     Counter connections_accepted_total = "Connections accepted.";
+    Counter shard_messages_total = "Messages sent to other shards.";
     Counter connections_refused_total = "Connections refused because too many were open.";
     Counter connections_over_limit_total = "Connections closed because their address had too many open.";
     Counter connections_delayed_total = "Connections that had to wait for a limit of the broker or a listener.";

@@ -9,6 +9,7 @@
 //! reports a change, the client names it, or the metadata changes. A fetch therefore costs nothing for quiet partitions.
 
 use ringlog_base::limits::FETCH_SESSIONS_PER_SHARD_MAX;
+use ringlog_base::memory::Allowance;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, TopicId, TopicPartition,
 };
@@ -136,7 +137,7 @@ pub struct FetchSessions {
     /// Memory that the entries of all sessions take.
     bytes: usize,
     /// The memory limit of the cache. A client whose partitions don't fit gets no session, and sends full fetches.
-    bytes_max: usize,
+    allowance: Allowance,
 }
 
 /// Returns the next session epoch. Epochs wrap around from `i32::MAX` to 1, because 0 and -1 are reserved.
@@ -146,14 +147,19 @@ fn next_epoch(epoch: i32) -> i32 {
 
 impl FetchSessions {
     #[must_use]
-    pub fn new(bytes_max: usize) -> Self {
+    pub fn new(allowance: Allowance) -> Self {
         let (sessions, quiet, unwatched) = Default::default();
-        FetchSessions { sessions, quiet, unwatched, bytes: 0, bytes_max }
+        FetchSessions { sessions, quiet, unwatched, bytes: 0, allowance }
     }
 
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Tells the pool exactly what the sessions use.
+    pub fn publish_memory(&self) {
+        self.allowance.publish(self.bytes);
     }
 
     /// Finds or creates the session of a request.
@@ -166,7 +172,7 @@ impl FetchSessions {
         now_ms: i64,
         random: &dyn Fn() -> u64,
     ) -> Result<SessionFetch, ErrorCode> {
-        match request.session_epoch {
+        let begun = match request.session_epoch {
             -1 | 0 => {
                 if request.session_id != 0 {
                     self.remove(request.session_id);
@@ -176,7 +182,9 @@ impl FetchSessions {
                 Ok(SessionFetch { session_id, is_full_fetch: true, partitions: request.partitions })
             }
             _ => self.resume(request, now_ms),
-        }
+        };
+        self.allowance.set_used(self.bytes);
+        begun
     }
 
     fn create(&mut self, request: &SessionRequest, now_ms: i64, random: &dyn Fn() -> u64) -> i32 {
@@ -214,7 +222,7 @@ impl FetchSessions {
 
     /// Whether the cache has no room for a session whose entries take `wanted` bytes.
     fn is_full(&self, wanted: usize) -> bool {
-        self.sessions.len() >= FETCH_SESSIONS_PER_SHARD_MAX || self.bytes + wanted > self.bytes_max
+        self.sessions.len() >= FETCH_SESSIONS_PER_SHARD_MAX || self.bytes + wanted > self.allowance.max()
     }
 
     pub(super) fn remove(&mut self, id: i32) -> bool {
@@ -265,7 +273,7 @@ impl FetchSessions {
             session.set_partition(detach(&key), fetch);
         }
         self.bytes += session.bytes;
-        if self.bytes > self.bytes_max {
+        if self.bytes > self.allowance.max() {
             // The session has outgrown the memory limit. The client starts over, and gets a new session if there is
             // room by then.
             self.remove(id);
@@ -456,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_session_remembers_and_forgets_partitions() {
-        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let mut sessions = FetchSessions::new(Allowance::new(&ringlog_base::memory::Pool::new(BYTES_MAX), 1));
         let fetch = begin(&mut sessions, request(0, 0, &["a", "b"])).unwrap();
         assert_eq!((fetch.session_id, fetch.is_full_fetch, fetch.partitions.len()), (7, true, 2));
         let fetch = begin(&mut sessions, request(7, 1, &[])).unwrap();
@@ -469,7 +477,7 @@ mod tests {
 
     #[test]
     fn wrong_sessions_are_refused_as_kafka_does() {
-        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let mut sessions = FetchSessions::new(Allowance::new(&ringlog_base::memory::Pool::new(BYTES_MAX), 1));
         assert_eq!(begin(&mut sessions, request(12345, 3, &[])), Err(ErrorCode::FetchSessionIdNotFound));
         begin(&mut sessions, request(0, 0, &["a"])).unwrap();
         assert_eq!(begin(&mut sessions, request(7, 2, &[])), Err(ErrorCode::InvalidFetchSessionEpoch));
@@ -488,7 +496,7 @@ mod tests {
 
     #[test]
     fn only_changes_are_sent_and_served_partitions_go_last() {
-        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let mut sessions = FetchSessions::new(Allowance::new(&ringlog_base::memory::Pool::new(BYTES_MAX), 1));
         begin(&mut sessions, request(0, 0, &["a", "b"])).unwrap();
         assert!(sessions.record_sent(7, &key("a"), SENT, false));
         assert!(!sessions.record_sent(7, &key("a"), SENT, false));
@@ -508,7 +516,7 @@ mod tests {
 
     /// A session with the quiet partition "a", and with "b", whose records the client hasn't read. Its next epoch is 2.
     fn with_quiet_partition() -> (FetchSessions, TopicPartition) {
-        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let mut sessions = FetchSessions::new(Allowance::new(&ringlog_base::memory::Pool::new(BYTES_MAX), 1));
         let place = |index| TopicPartition { topic: TopicId::ZERO, partition: PartitionIndex(index) };
         begin(&mut sessions, request(0, 0, &["a", "b"])).unwrap();
         begin(&mut sessions, request(7, 1, &[])).unwrap();
@@ -542,7 +550,7 @@ mod tests {
 
     #[test]
     fn memory_of_sessions_is_bounded() {
-        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let mut sessions = FetchSessions::new(Allowance::new(&ringlog_base::memory::Pool::new(BYTES_MAX), 1));
         let counter = std::cell::Cell::new(0u64);
         let random = || {
             counter.set(counter.get() + 1);
@@ -571,7 +579,7 @@ mod tests {
 
     #[test]
     fn a_full_cache_gives_up_only_idle_sessions() {
-        let mut sessions = FetchSessions::new(BYTES_MAX);
+        let mut sessions = FetchSessions::new(Allowance::new(&ringlog_base::memory::Pool::new(BYTES_MAX), 1));
         let counter = std::cell::Cell::new(0u64);
         let random = || {
             counter.set(counter.get() + 1);

@@ -6,6 +6,7 @@ use super::{
     ShareFetched,
 };
 use bytes::Bytes;
+use ringlog_base::memory::Allowance;
 use ringlog_base::memory::Pool;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, SortedMap, TopicId, TopicPartition,
@@ -117,7 +118,7 @@ impl Fixture {
                 log_dirs: log_dirs(),
                 log: Rc::new(RefCell::new(LogLevels::default())),
             },
-            sessions: RefCell::new(FetchSessions::new(1 << 20)),
+            sessions: RefCell::new(FetchSessions::new(Allowance::new(&Pool::new(1 << 20), 1))),
             producer_ids: RefCell::default(),
             drawn: Cell::new(0),
             coordinators: RefCell::default(),

@@ -120,7 +120,7 @@ fn hog(activity: &ClusterActivity, limit: &str, is_saturated: bool) -> Option<Fi
         let finding = Kind::Load.warning(
             format!("{limit}, and no single client is the cause."),
             "Requests wait for each other, and take longer with every new client.",
-            "`ringlog top` shows who uses what. Use more processor cores (`shards`), or add a broker.",
+            "`ringlog top` shows who uses what. Use more processor cores (`shards` and `partition.shards`), or add a broker.",
         );
         return is_saturated.then(|| finding.at(Level::Note));
     };

@@ -12,6 +12,7 @@ use super::local::AutoResetEvent;
 use super::thread_waker::ThreadWaker;
 use ringlog_base::ShardId;
 use ringlog_base::limits::MESH_OUTBOX_MAX;
+use ringlog_metrics::RuntimeMetrics;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -85,11 +86,12 @@ struct Inner<M> {
     outboxes: RefCell<Vec<Vec<M>>>,
     inbox: RefCell<VecDeque<(usize, M)>>,
     received: AutoResetEvent,
+    metrics: Arc<RuntimeMetrics>,
 }
 
 impl<M: Send + 'static> RtMesh<M> {
     /// Creates this shard's end of the mesh. Must be called on the shard's thread.
-    pub(super) fn new(setup: MeshSetup<M>) -> Self {
+    pub(super) fn new(setup: MeshSetup<M>, metrics: Arc<RuntimeMetrics>) -> Self {
         let outboxes = setup.mailboxes.iter().map(|_| Vec::new()).collect();
         RtMesh {
             inner: Rc::new(Inner {
@@ -99,6 +101,7 @@ impl<M: Send + 'static> RtMesh<M> {
                 outboxes: RefCell::new(outboxes),
                 inbox: RefCell::new(VecDeque::new()),
                 received: AutoResetEvent::default(),
+                metrics,
             }),
         }
     }
@@ -130,6 +133,7 @@ impl<M> Inner<M> {
             let capacity = outbox.len().min(64);
             let messages = std::mem::replace(outbox, Vec::with_capacity(capacity));
             mailbox.pending[self.index()].fetch_add(messages.len(), Ordering::Relaxed);
+            self.metrics.shard_messages_total.add(messages.len() as u64);
             // Sending fails only if the destination shard has ended.
             let _ = mailbox.queue.send(Batch { from: self.index(), messages });
             mailbox.shard_waker.wake();

@@ -18,6 +18,7 @@ pub(super) struct Accepted {
     pub(super) tls: Option<TlsConfig>,
     /// Counts the client towards the connection limits. `None` for a connection from another node.
     pub(super) permit: Option<ConnectionPermit>,
+    pub(super) seat: Option<super::dealer::Seat>,
 }
 
 /// A message from the accepting thread to a shard.

@@ -5,11 +5,13 @@ use super::tls::client_conf::TlsClientConfig;
 use super::tls::session::TlsSession;
 use super::{NetShard, pacing};
 use crate::world::RtWorld;
+use ringlog_base::ShardId;
 use ringlog_conf::address::host_of;
 use ringlog_io::{Encryption, NetError, Runtime as _};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,7 +26,7 @@ impl RtWorld {
     /// # Errors
     /// The connection was refused or timed out.
     pub async fn connect_to(&self, address: SocketAddr, timeout: Duration) -> io::Result<SocketStream> {
-        connect(self.net(), address, None, self.mono() + timeout).await
+        connect(self.net(), (None, address), None, self.mono() + timeout).await
     }
 
     /// Connects to a server with TLS. `host` is the name that the server's certificate must have.
@@ -40,7 +42,7 @@ impl RtWorld {
     ) -> Result<SocketStream, NetError> {
         let deadline = self.mono() + timeout;
         let session = TlsSession::client(config, host).map_err(NetError::Tls)?;
-        let stream = connect(self.net(), address, Some(session), deadline).await;
+        let stream = connect(self.net(), (None, address), Some(session), deadline).await;
         let stream = stream.map_err(|error| NetError::Unreachable(error.to_string()))?;
         stream.shake_hands(deadline).await?;
         Ok(stream)
@@ -85,7 +87,14 @@ impl RtWorld {
         let (mut failures, mut is_refused) = (Vec::new(), true);
         for address in addresses {
             let until = self.mono() + timeout;
-            match connect(self.net(), address, self.session_for_node(encryption)?, until).await {
+            match connect(
+                self.net(),
+                (Some(self.shard()), address),
+                self.session_for_node(encryption)?,
+                until,
+            )
+            .await
+            {
                 Ok(stream) => {
                     self.names().prefer(name, address);
                     stream.shake_hands(until).await?;
@@ -117,9 +126,28 @@ impl RtWorld {
     }
 }
 
+/// A connection between nodes comes from a port whose remainder is its shard. The other node gives it to its shard with that
+/// number, which owns the same partitions if both have as many owners.
+const PORT_CYCLE: u16 = 64;
+const BIND_TRIES: usize = 4;
+
+pub(super) fn shard_of_port(port: u16) -> usize {
+    usize::from(port % PORT_CYCLE)
+}
+
+/// Binds a socket to a port of a shard, near one that the kernel would choose.
+fn bind_for_shard(socket: &Socket, to: SocketAddr, shard: ShardId) -> io::Result<()> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let probe = Socket::new(Domain::for_address(to), Type::STREAM.cloexec(), None)?;
+    probe.bind(&SocketAddr::new(any, 0).into())?;
+    let near = probe.local_addr()?.as_socket().map_or(0, |it| it.port());
+    drop(probe);
+    socket.bind(&SocketAddr::new(any, near - near % PORT_CYCLE + shard.0 % PORT_CYCLE).into())
+}
+
 async fn connect(
     net: &Rc<NetShard>,
-    address: SocketAddr,
+    (shard, address): (Option<ShardId>, SocketAddr),
     tls: Option<TlsSession>,
     deadline: Duration,
 ) -> io::Result<SocketStream> {
@@ -127,6 +155,8 @@ async fn connect(
     let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
     pacing::disable_for_loopback(&socket, address.ip());
+    // A port that is in use only costs the gain.
+    _ = shard.map(|shard| (0..BIND_TRIES).any(|_| bind_for_shard(&socket, address, shard).is_ok()));
     match socket.connect(&address.into()) {
         Ok(()) => return Ok(SocketStream::new(socket.into(), Rc::clone(net), tls, None)),
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}

@@ -8,6 +8,8 @@
 
 use super::accept_queue::{AcceptEvent, Accepted};
 use super::admission::{Admission, ConnectionLimiter, ConnectionPermit, ListenerId, NotAdmitted};
+use super::connect::shard_of_port;
+use super::dealer::{ShardLoad, deal};
 use super::pacing::PacingOverride;
 use super::stream::{SocketStream, peer_address};
 use super::sys;
@@ -20,6 +22,7 @@ use crate::thread_waker::ThreadWaker;
 use crate::world::RtWorld;
 use futures_lite::future::or;
 use ringlog_base::AcceptLimits;
+use ringlog_base::{Order, ShardId};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
@@ -83,6 +86,9 @@ impl std::error::Error for ListenError {}
 
 /// The channel that passes accepted connections to one shard.
 struct ShardSender {
+    shard: ShardId,
+    load: Arc<ShardLoad>,
+    connections_max: usize,
     events: Sender<AcceptEvent>,
     shard_waker: Arc<ThreadWaker>,
 }
@@ -139,7 +145,9 @@ impl Listeners {
         };
         let accept_loop = AcceptLoop { socket, pacing, stop: Arc::clone(&stop), admission, tls, tls_updates };
         let run = move || {
-            accept_loop.run(&registered.into_iter().take(usize::from(shards)).collect::<Vec<_>>(), shards)
+            let mut senders: Vec<ShardSender> = registered.into_iter().take(usize::from(shards)).collect();
+            senders.order_by_key(|it| it.shard);
+            accept_loop.run(&senders, shards)
         };
         spawn_helper("accept", run).map_err(failed)?;
         Ok(Listeners { shard_senders, tls_updates: tls_sender, stop, address: bound })
@@ -171,7 +179,13 @@ impl Listeners {
         let (events, received) = channel();
         let queue = world.net().accept_queues().add(received);
         // Sending fails only if the thread has ended because another shard has closed.
-        let _ = self.shard_senders.send(ShardSender { events, shard_waker: Arc::clone(world.waker()) });
+        let _ = self.shard_senders.send(ShardSender {
+            shard: world.shard(),
+            load: world.net().load.clone(),
+            connections_max: world.net().limits.connections_max,
+            events,
+            shard_waker: Arc::clone(world.waker()),
+        });
         let mut count = 0;
         let closed = async {
             world.wait_closed().await;
@@ -223,7 +237,7 @@ fn enlarge_send_buffer(socket: &Socket) -> io::Result<()> {
 
 fn start_connection(
     world: &RtWorld,
-    Accepted { socket, tls, permit }: Accepted,
+    Accepted { socket, tls, permit, seat }: Accepted,
     on_stream: &impl Fn(SocketStream),
 ) {
     let net = world.net();
@@ -238,7 +252,9 @@ fn start_connection(
     let _ = SockRef::from(&socket).set_tcp_nodelay(true);
     net.metrics.connections_accepted_total.add(1);
     let tls = tls.as_ref().map(TlsSession::server);
-    on_stream(SocketStream::new(socket, std::rc::Rc::clone(net), tls, permit));
+    let stream = SocketStream::new(socket, std::rc::Rc::clone(net), tls, permit);
+    seat.into_iter().for_each(|seat| stream.take_seat(seat));
+    on_stream(stream);
 }
 
 fn count_over_limit(world: &RtWorld, address: IpAddr, limit: u32) {
@@ -287,7 +303,7 @@ impl AcceptLoop {
             return;
         }
         senders.iter().for_each(|sender| sender.send(AcceptEvent::Listening));
-        let mut next = 0;
+        let (mut next, loads) = (0, Vec::from_iter(senders.iter().map(|it| it.load.clone())));
         let descriptor_max = if self.admission.is_some() { client_descriptor_max() } else { i32::MAX };
         let mut next_call_for_room = Instant::now();
         self.stop.arm();
@@ -312,9 +328,17 @@ impl AcceptLoop {
                         let Ok(permit) = permit.transpose() else { continue };
                         self.pacing.restore_unless_loopback(&socket);
                         self.tls = self.tls_updates.try_iter().last().or(self.tls);
-                        let event =
-                            AcceptEvent::Connection(Accepted { socket, tls: self.tls.clone(), permit });
-                        senders[next % senders.len()].send(event);
+                        let (shard, seat) =
+                            permit.as_ref().map(|_| deal(&loads, senders[0].connections_max, next)).unzip();
+                        let of_peer =
+                            || peer_address(&socket).map_or(0, |it| shard_of_port(it.port())) % senders.len();
+                        let sender = &senders[shard.unwrap_or_else(of_peer)];
+                        sender.send(AcceptEvent::Connection(Accepted {
+                            socket,
+                            tls: self.tls.clone(),
+                            permit,
+                            seat,
+                        }));
                         next += 1;
                     }
                     Err(error) if error.raw_os_error() == Some(libc::ECONNABORTED) => {}

@@ -21,6 +21,7 @@ mod budget;
 mod buffers;
 mod connect;
 mod deadlines;
+mod dealer;
 mod https;
 mod listen;
 mod listen_address;
@@ -96,6 +97,7 @@ pub(super) struct NetLimits {
 
 /// State shared by all connections of one shard.
 pub(super) struct NetShard {
+    load: Arc<dealer::ShardLoad>,
     clock: ProcessClock,
     ring: Rc<Ring>,
     timers: Rc<SleepTimers>,
@@ -140,6 +142,7 @@ impl NetShard {
         let limits = conf.net;
         let budget = ReceiveBudget::new(conf.receive_memory.clone());
         NetShard {
+            load: Arc::default(),
             clock: conf.clock,
             ring,
             timers,

@@ -326,6 +326,10 @@ impl FrameReader for SocketReader {
         self.socket.set_stranger(is_pending);
     }
 
+    fn set_busy(&mut self) {
+        self.socket.set_busy();
+    }
+
     fn bill_to(&mut self, user: Holder) {
         self.user = user;
         if !self.socket.is_stranger() {

@@ -3,6 +3,7 @@
 use super::admission::ConnectionPermit;
 use super::buffers::COPY_BYTES_MAX;
 use super::deadlines::Deadlines;
+use super::dealer::Seat;
 use super::reader::SocketReader;
 use super::strangers::Stranger;
 use super::tls::session::{self, TlsSession};
@@ -13,6 +14,7 @@ use crate::ring::{Arrivals, Readiness};
 use bytes::{BufMut, Bytes, BytesMut};
 use ringlog_io::{Halves, NetError, PeerWatch, Stream};
 use socket2::SockRef;
+use std::cell::OnceCell;
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -40,6 +42,7 @@ pub(crate) struct Socket {
     /// Whether it is still unknown if the peer uses TLS. Where TLS is optional, the peer's first byte decides.
     is_tls_undecided: Cell<bool>,
     permit: Option<ConnectionPermit>,
+    seat: OnceCell<Seat>,
     /// Counts the client as unauthenticated. `None` if it has authenticated, needs no login, or is another node.
     stranger: RefCell<Option<Stranger>>,
     /// Whether the end of the TLS handshake authenticates the client, because no login follows.
@@ -47,6 +50,10 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
+    pub(super) fn set_busy(&self) {
+        self.seat.get().into_iter().for_each(Seat::set_busy);
+    }
+
     pub(super) fn net(&self) -> &NetShard {
         &self.net
     }
@@ -305,6 +312,7 @@ impl SocketStream {
                 tls: RefCell::new(tls.map(Box::new)),
                 is_tls_undecided: Cell::new(is_optional),
                 permit,
+                seat: OnceCell::new(),
                 stranger: RefCell::default(),
                 is_known_after_handshake: Cell::default(),
             }),
@@ -316,6 +324,10 @@ impl SocketStream {
 }
 
 impl SocketStream {
+    pub(super) fn take_seat(&self, seat: Seat) {
+        self.socket.seat.get_or_init(|| seat);
+    }
+
     /// Waits until an attempt to connect has succeeded or failed; true if it timed out.
     pub(super) async fn wait_connected(&self, deadline: Duration) -> bool {
         let _deadline = self.socket.deadlines.set(deadline);

@@ -3,7 +3,7 @@
 use super::{features, memory, sources};
 use crate::args::ConfigFlags;
 use ringlog_host::{BrokerNeeds, Level, gather, judge, to_json, to_text, worst};
-use ringlog_node::shard_count;
+use ringlog_node::{owner_count, shard_count};
 use ringlog_rt::print_line;
 
 /// Runs the command and returns the exit status: 0 if all is well, 3 with warnings.
@@ -27,6 +27,7 @@ fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     features::check(&conf)?;
     Ok(BrokerNeeds {
         shards: shard_count(&conf),
+        owners: owner_count(&conf),
         log_dirs: conf.log_dirs.len(),
         memory_bytes: conf.memory.sum_of_limits() as u64,
         memory_limit_bytes: memory::ram_bytes(),

@@ -129,6 +129,7 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     tuning::adapt_to_disk(&mut layers);
     layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
     let mut conf = memory::broker_conf(layers)?;
+    memory::warn_of_shards(&conf);
     conf.net.own_network = sources::own_network();
     conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
     features::check(&conf)?;

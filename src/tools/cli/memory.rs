@@ -3,7 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "the kernel is asked once, before any shard runs")]
 
 use ringlog_conf::{BrokerConf, ConfigLayers};
-use ringlog_node::shard_count;
+use ringlog_node::{owner_count, shard_count};
+use ringlog_rt::{descriptors_max, descriptors_needed};
 use ringlog_schemas::DECODING_BYTES_MAX;
 use std::path::{Path, PathBuf};
 
@@ -27,10 +28,34 @@ pub(super) fn default_bytes() -> u64 {
 pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String>> {
     let is_default = layers.value("memory.bytes").0.parse() == Ok(0u64);
     let mut conf = BrokerConf::check(layers, default_bytes())?;
+    if conf.shards == 0 {
+        let by_files = (2..=shard_count(&conf)).take_while(|shards| {
+            descriptors_needed(*shards, owner_count(&conf).min(*shards), conf.log_dirs.len())
+                <= descriptors_max() / 2
+        });
+        conf.shards = by_files.last().unwrap_or(1).min(shards_in_memory(&conf, ram_bytes()));
+    }
     if is_default {
         grow_cache(&mut conf);
     }
     Ok(conf)
+}
+
+/// The most shards for which this much memory satisfies the formula of `docs/memory.md`, but at least one.
+fn shards_in_memory(conf: &BrokerConf, ram_bytes: u64) -> u16 {
+    let left = ram_bytes.saturating_sub((conf.memory.total_bytes / 4 * 5 + PROCESS_BYTES) as u64);
+    u16::try_from(left / SHARD_BYTES as u64).unwrap_or(u16::MAX).max(1)
+}
+
+/// Says if the operator has asked for more shards than the memory may bear.
+pub(super) fn warn_of_shards(conf: &BrokerConf) {
+    let most = shards_in_memory(conf, ram_bytes());
+    if conf.shards > most {
+        tracing::warn!(
+            "the memory of this machine or container is enough for {most} of the {} shards",
+            conf.shards
+        );
+    }
 }
 
 /// Raises the cache from its share of a quarter of the memory to the whole quarter, as far as the rest of the memory

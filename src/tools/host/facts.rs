@@ -14,6 +14,8 @@ pub struct Facts {
     pub kernel: String,
     /// Number of shards that the broker will have.
     pub shards: u16,
+    /// Those among them that own partitions.
+    pub owners: u16,
     /// Number of its log directories.
     pub log_dirs: usize,
     /// Number of processors that this process may use.

@@ -27,6 +27,7 @@ const DISK_LAYERS_MAX: usize = 4;
 pub struct BrokerNeeds {
     pub data_dir: PathBuf,
     pub shards: u16,
+    pub owners: u16,
     pub log_dirs: usize,
     pub memory_bytes: u64,
     /// The most that the process may use. In a control group, that is less than the machine has available.
@@ -37,7 +38,7 @@ pub struct BrokerNeeds {
 /// Examines this machine. That takes half a second, because it watches the disk.
 #[must_use]
 pub fn gather(needs: &BrokerNeeds) -> Facts {
-    let BrokerNeeds { data_dir, shards, log_dirs, memory_bytes, memory_limit_bytes, backend } = needs;
+    let BrokerNeeds { data_dir, shards, owners, log_dirs, memory_bytes, memory_limit_bytes, backend } = needs;
     let meminfo = read("/proc/meminfo");
     // The directory may not exist yet. Its file system is that of the folder in which it will be created.
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone());
@@ -50,6 +51,7 @@ pub fn gather(needs: &BrokerNeeds) -> Facts {
         ring_refusal: check_ring_access().err().map(|refusal| refusal.to_string()),
         kernel: read("/proc/sys/kernel/osrelease"),
         shards: *shards,
+        owners: *owners,
         log_dirs: *log_dirs,
         processors: std::thread::available_parallelism()
             .map_or(1, |count| u16::try_from(count.get()).unwrap_or(u16::MAX)),
@@ -171,6 +173,7 @@ mod tests {
         let facts = gather(&BrokerNeeds {
             data_dir: data_dir.clone(),
             shards: 1,
+            owners: 1,
             log_dirs: 1,
             memory_bytes: 1 << 20,
             memory_limit_bytes: 2 << 20,

@@ -119,7 +119,7 @@ fn without_ring(finding: Finding, facts: &Facts, why: &str) -> Finding {
 
 fn open_files(facts: &Facts) -> Finding {
     let limit = facts.limits.open_files;
-    let needed = descriptors_needed(facts.shards, facts.log_dirs);
+    let needed = descriptors_needed(facts.shards, facts.owners, facts.log_dirs);
     ok("open files", amount(limit, |limit| format!("at most {limit}")))
         .fail_if(limit < needed, format!("The shards alone need {needed}. {RAISE_OPEN_FILES}"))
         .warn_if(
@@ -299,6 +299,7 @@ mod tests {
             ring_refusal: None,
             kernel: "6.1.0".into(),
             shards: 4,
+            owners: 2,
             log_dirs: 1,
             processors: 4,
             limits: Limits { open_files: 1 << 20, locked_memory_bytes: 8 << 20 },

@@ -78,6 +78,8 @@ pub enum ToRequests {
     /// The request with these calls has written to a disk without room. Its connection isn't read until `Resume`.
     Pause(u64),
     Resume(u64),
+    /// The backlog of a shard with partitions is full, or has room again. Only shards without partitions are told.
+    OwnerIsFull(bool),
     GroupReplies(Vec<(ReplyTo, GroupReply)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
     ShareReplies(Vec<(ReplyTo, ShareOpReply)>),

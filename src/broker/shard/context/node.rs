@@ -61,6 +61,7 @@ pub struct NodeSetup {
     pub clean_epoch: Option<BrokerEpoch>,
     pub shard_id: ShardId,
     pub shards: u16,
+    pub owners: u16,
     pub pools: Pools,
     pub time: SharedTime,
     pub audit: Option<Rc<dyn AuditLog>>,
@@ -211,6 +212,19 @@ impl NodeContext {
 
     pub fn shards(&self) -> u16 {
         self.setup.shards
+    }
+
+    /// The number of shards that own partitions. They are the first ones, and the others only serve connections.
+    pub fn owners(&self) -> u16 {
+        self.setup.owners
+    }
+
+    pub fn is_owner(&self) -> bool {
+        self.shard_id().0 < self.owners()
+    }
+
+    pub fn every_owner(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.owners()).map(ShardId)
     }
 
     pub fn every_shard(&self) -> impl Iterator<Item = ShardId> + use<> {

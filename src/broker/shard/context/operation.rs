@@ -105,7 +105,7 @@ impl NodeContext {
         calls: impl IntoIterator<Item = (u32, Call<O>)>,
         out: &mut Outbox,
     ) -> bool {
-        let by_owner = by_owner(calls, |(_, call)| call.partition, self.shards());
+        let by_owner = by_owner(calls, |(_, call)| call.partition, self.owners());
         let from = Origin { shard: self.shard_id(), set };
         let seen = self.view().read().applied();
         let here = by_owner.iter().any(|(shard, _)| *shard == from.shard);
@@ -120,7 +120,7 @@ impl NodeContext {
     where
         Box<O::Reply>: crate::message::FromAnswer,
     {
-        let (owner, seen) = (owner_shard(call.partition, self.shards()), self.view().read().applied());
+        let (owner, seen) = (owner_shard(call.partition, self.owners()), self.view().read().applied());
         let reply: Box<O::Reply> =
             self.ask(owner, |from| O::message(Calls { from, seen, calls: vec![(0, call)] })).await;
         *reply

@@ -7,13 +7,14 @@ use super::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_base::{SortedMap, ids::owner_shard};
+use ringlog_replica::WaitingFetch;
 use ringlog_replica::call::{ReadOp, ReadReply};
-use ringlog_replica::{Awaited, WaitingFetch};
 
 /// Tracks the read attempts (rounds) of one fetch.
 pub struct FetchRounds {
     fetch: WaitingFetch,
-    shards: u16,
+    owners: u16,
     reads: Vec<(TopicPartition, ReadOp)>,
     /// The replies of the last round, one for each read.
     replies: Vec<ReadReply>,
@@ -22,6 +23,8 @@ pub struct FetchRounds {
     missing: usize,
     /// A partition has more records than this round has read.
     woken: bool,
+    /// What each owner could read in the last round.
+    share_bytes: usize,
 }
 
 /// The state of a fetch after an event.
@@ -35,8 +38,17 @@ pub enum RoundState {
 }
 
 impl FetchRounds {
-    pub fn new(fetch: WaitingFetch, shards: u16, reads: Vec<(TopicPartition, ReadOp)>) -> Self {
-        FetchRounds { fetch, shards, reads, replies: Vec::new(), round: 0, missing: 0, woken: false }
+    pub fn new(fetch: WaitingFetch, owners: u16, reads: Vec<(TopicPartition, ReadOp)>) -> Self {
+        FetchRounds {
+            fetch,
+            owners,
+            reads,
+            replies: Vec::new(),
+            round: 0,
+            missing: 0,
+            woken: false,
+            share_bytes: 0,
+        }
     }
 
     pub fn reads(&self) -> &[(TopicPartition, ReadOp)] {
@@ -61,10 +73,11 @@ impl FetchRounds {
         self.woken
     }
 
-    /// Begins a round. If there is nothing to read, it is complete at once.
-    pub fn begin(&mut self, mut budget: ReadBudget, out: &mut Outbox) {
+    /// Begins a round. If there is nothing to read, it is complete at once. The budget is divided as if only `sharers` owners
+    /// had records, or all of them if they are fewer.
+    pub fn begin(&mut self, mut budget: ReadBudget, sharers: usize, out: &mut Outbox) {
         let reads = (0u32..).zip(&self.reads).map(|(index, (key, op))| (index, *key, *op));
-        let by_owner = by_owner(reads, |(_, key, _)| *key, self.shards);
+        let by_owner = by_owner(reads, |(_, key, _)| *key, self.owners);
         self.round += 1;
         self.woken = false;
         self.missing = by_owner.len();
@@ -73,14 +86,26 @@ impl FetchRounds {
             self.replies.resize_with(self.reads.len(), ReadReply::default);
         }
         let (fetch, round) = (self.fetch, self.round);
-        if fetch.awaited == Awaited::Appended {
-            // The limit is split among the shards, so that a follower with fewer shards than this broker doesn't get
-            // the full limit from each.
-            budget.max_bytes = budget.max_bytes.div_ceil(by_owner.len().max(1));
-        }
+        budget.max_bytes = budget.max_bytes.div_ceil(by_owner.len().min(sharers).max(1));
+        self.share_bytes = budget.max_bytes;
         for (shard, reads) in by_owner {
             out.send(shard, ToPartitions::Read { fetch, round, budget, reads });
         }
+    }
+
+    /// The number of owners that have used at least half of their share in the last round.
+    pub fn hungry_owners(&self) -> usize {
+        if self.replies.iter().map(ReadReply::bytes).sum::<usize>() < self.share_bytes / 2 || self.owners == 1
+        {
+            return 0;
+        }
+        let mut bytes = SortedMap::<_, usize>::new();
+        for ((key, _), reply) in
+            self.reads.iter().zip(&self.replies).filter(|(_, reply)| !reply.records.is_empty())
+        {
+            *bytes.entry(owner_shard(*key, self.owners)).or_default() += reply.bytes();
+        }
+        bytes.into_values().filter(|bytes| *bytes >= self.share_bytes / 2).count()
     }
 
     pub fn handle_event(&mut self, event: FetchEvent) -> RoundState {
@@ -107,7 +132,7 @@ impl FetchRounds {
     pub fn end(&self, is_consumer: bool, out: &mut Outbox) {
         let consumed = |nth| self.replies.get(nth).filter(|_| is_consumer).map_or(0, ReadReply::bytes);
         let partitions = self.reads.iter().enumerate().map(|(nth, (key, _))| (*key, consumed(nth)));
-        unwatch(self.fetch, self.shards, partitions, out);
+        unwatch(self.fetch, self.owners, partitions, out);
     }
 
     /// The reads with the replies of the last round.
@@ -123,11 +148,11 @@ impl FetchRounds {
 /// Stops partitions from waking a fetch. Each partition comes with the bytes that a consumer gets from it.
 pub fn unwatch(
     fetch: WaitingFetch,
-    shards: u16,
+    owners: u16,
     partitions: impl Iterator<Item = (TopicPartition, usize)>,
     out: &mut Outbox,
 ) {
-    for (shard, partitions) in by_owner(partitions, |(key, _)| *key, shards) {
+    for (shard, partitions) in by_owner(partitions, |(key, _)| *key, owners) {
         out.send(shard, ToPartitions::Unwatch { fetch, partitions });
     }
 }

@@ -206,7 +206,7 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
         let keys = (0..)
             .zip(&topic.partitions)
             .map(|(index, _)| TopicPartition { topic: topic.id, partition: PartitionIndex(index) });
-        keys.filter(|key| owner_shard(*key, self.node.shards()) == self.node.shard_id())
+        keys.filter(|key| owner_shard(*key, self.node.owners()) == self.node.shard_id())
             .all(|key| state.unavailable_error(key).is_none())
     }
 

@@ -121,7 +121,7 @@ impl InterBroker {
         message: impl FnOnce(Origin) -> ToShares,
     ) -> ShareReply {
         let mut replies: Vec<ShareReply> =
-            self.node.ask(owner_shard(partition, self.node.shards()), message).await;
+            self.node.ask(owner_shard(partition, self.node.owners()), message).await;
         replies.remove(0)
     }
 

@@ -107,7 +107,7 @@ impl BrokerLifecycle {
     /// Tells the active controller which directories this broker has, and which replicas it lacks. The first heartbeat must
     /// wait for that: an election of a missing replica would make the other eligible replicas ineligible.
     async fn report_dirs(&self) {
-        for shard in self.node.every_shard() {
+        for shard in self.node.every_owner() {
             let () = self.node.ask(shard, |from| ToPartitions::AwaitOfflineReport { from }).await;
         }
         let (id, list) = (self.node.id(), self.node.conf().log_dirs.join(","));
@@ -169,7 +169,7 @@ impl BrokerLifecycle {
                 endpoints: info.endpoints.clone(),
                 peer: info.peer.clone(),
                 rack: info.rack.clone(),
-                shards: self.node.shards(),
+                shards: self.node.owners(),
                 last_run: broker_epoch::last(&self.node, &self.dirs).await,
             };
             let outcome = self.node.command(vec![Command::RegisterBroker(registration)]).await.pop();

@@ -126,7 +126,7 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
     match call {
         MirrorCall::Report { mirror } | MirrorCall::Findings { mirror } => {
             let report = |from| ToMirrors::Report { from, mirror: mirror.clone(), with_partitions }.into();
-            pending.extend(node.every_shard().map(|shard| node.ask_now(shard, report)));
+            pending.extend(node.every_owner().map(|shard| node.ask_now(shard, report)));
         }
         MirrorCall::StoreShares { is_final, groups } => {
             all = share_groups::store_here(node, is_final, &groups).await
@@ -141,12 +141,12 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
             let ask = |shard| {
                 node.ask_now(shard, |from| ToMirrors::Outline { from, epochs: epochs.clone() }.into())
             };
-            pending.extend(node.every_shard().map(ask));
+            pending.extend(node.every_owner().map(ask));
         }
         MirrorCall::Keep { mirror } => {
             for coordinator in led_coordinators(node) {
                 let ask = |from| ToMirrors::Keep { from, coordinator, mirror: mirror.clone() }.into();
-                pending.push(node.ask_now(owner_shard(coordinator, node.shards()), ask));
+                pending.push(node.ask_now(owner_shard(coordinator, node.owners()), ask));
             }
         }
         MirrorCall::Commit { is_final, groups } => {
@@ -154,7 +154,7 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
                 match node.view().group_partition(&offsets.group) {
                     None => all.refused.extend(refuse_all(&offsets, ErrorCode::NotCoordinator)),
                     Some(coordinator) => {
-                        pending.push(node.ask_now(owner_shard(coordinator, node.shards()), |from| {
+                        pending.push(node.ask_now(owner_shard(coordinator, node.owners()), |from| {
                             ToMirrors::Commit { from, coordinator, is_final, offsets }.into()
                         }))
                     }

@@ -120,7 +120,7 @@ impl Copier {
             for ((index, partition), entry) in (0..).zip(&mirrored.partitions).zip(&topic.partitions) {
                 let key = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
                 let is_here = entry.leader == self.node.id()
-                    && owner_shard(key, self.node.shards()) == self.node.shard_id();
+                    && owner_shard(key, self.node.owners()) == self.node.shard_id();
                 if !is_here || self.logs.led(key).is_none_or(|log| log.leader_epoch != entry.leader_epoch) {
                     self.must_reconcile.update(|must| must || is_here);
                     continue;
@@ -266,7 +266,7 @@ impl Copier {
             return Vec::new();
         }
         all_busy.extend(busy);
-        let (mut loads, mut new) = (LaneLoads::new(self.node.shards()), Vec::new());
+        let (mut loads, mut new) = (LaneLoads::new(self.node.owners()), Vec::new());
         for (key, entry) in entries.all().iter().filter(|(_, it)| it.is_in(Lane { index: it.lane, ..lane })) {
             loads.add(entry.lane, all_busy.contains(key));
         }

@@ -118,7 +118,7 @@ impl Link {
     fn reserve(&mut self) -> Option<(usize, Lease)> {
         let node = self.source.node();
         let share =
-            node.conf().memory.request_bytes / 2 / usize::from(node.shards()) / self.copier.links().max(1);
+            node.conf().memory.request_bytes / 2 / usize::from(node.owners()) / self.copier.links().max(1);
         let most = share.min(self.copier.throttled_bytes().unwrap_or(usize::MAX)).max(THROTTLED_BYTES_MIN);
         loop {
             let bytes = self.size.bytes().min(most);
@@ -158,7 +158,7 @@ impl Link {
             let backlog = has_backlog.then(|| node.shard_id());
             let used =
                 || ToMirrors::RateUsed { mirror: self.copier.name().clone(), bytes: received, backlog };
-            node.with_outbox(|out| node.every_shard().for_each(|shard| out.send(shard, used())));
+            node.with_outbox(|out| node.every_owner().for_each(|shard| out.send(shard, used())));
         }
         if version < IDS_FROM {
             self.check_topic_ids(&mut answers, &work.wanted).await?;

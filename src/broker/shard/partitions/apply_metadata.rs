@@ -116,7 +116,7 @@ impl MetadataApplier {
     }
 
     fn owns(&self, key: TopicPartition) -> bool {
-        owner_shard(key, self.node.shards()) == self.node.shard_id()
+        owner_shard(key, self.node.owners()) == self.node.shard_id()
     }
 
     async fn recover_all(self: &Rc<Self>) {

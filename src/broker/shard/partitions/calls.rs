@@ -1,5 +1,6 @@
 //! Handles calls to the partitions of this shard.
 
+use super::full::HeldShards;
 use super::offsets::{self, Lookups, Query, delete_records};
 use super::paused::PausedProducers;
 use super::produce::{self, Appends, ProducedBatch};
@@ -19,6 +20,7 @@ pub(super) struct PartitionCalls {
     appends: Rc<Appends>,
     lookups: Rc<Lookups>,
     paused: Rc<PausedProducers>,
+    held: Rc<HeldShards>,
     /// Calls that arrived before their partitions were opened.
     early: RefCell<Vec<Calls<PartitionOp>>>,
 }
@@ -38,7 +40,15 @@ fn needs_of(op: &PartitionOp) -> Needs {
 impl PartitionCalls {
     pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<dyn RemoteLog>) -> Self {
         let (lookups, paused) = (Lookups::new(replicas, remote), PausedProducers::new(replicas));
-        PartitionCalls { replicas: replicas.clone(), appends, lookups, paused, early: RefCell::default() }
+        let held = HeldShards::new(replicas.node(), replicas.storage().append_room());
+        PartitionCalls {
+            replicas: replicas.clone(),
+            appends,
+            lookups,
+            paused,
+            held,
+            early: RefCell::default(),
+        }
     }
 
     /// Handles calls, or defers them. If the calling shard knows a partition that isn't open here yet, the call waits
@@ -75,6 +85,7 @@ impl PartitionCalls {
         if !early.is_empty() {
             self.early.borrow_mut().push(Calls { from, seen, calls: early });
         }
+        self.held.check(from.shard, out);
     }
 
     /// Handles calls that arrived before their partitions were opened.

@@ -61,7 +61,7 @@ impl CopiedProducers {
     /// The number of producers that fit into the copies' present memory and this shard's part of the free memory.
     fn room(&self) -> usize {
         let node = self.replicas.node();
-        let (pool, shards) = (node.pool(PoolKind::Producers), usize::from(node.shards()));
+        let (pool, shards) = (node.pool(PoolKind::Producers), usize::from(node.owners()));
         (pool.limit() / shards + self.billed_bytes.get()).saturating_sub(pool.used() / shards)
             / PRODUCER_BYTES
     }

@@ -141,12 +141,12 @@ struct DirMarks {
 impl DirMarks {
     /// The number of shards is in the name, because it decides which partitions a shard has.
     fn dir(&self) -> PathBuf {
-        self.home.path.join(FOLDER).join(format!("{}-of-{}", self.node.shard_id().0, self.node.shards()))
+        self.home.path.join(FOLDER).join(format!("{}-of-{}", self.node.shard_id().0, self.node.owners()))
     }
 
     /// The folders that may have marks of this shard's logs, each with its shard and the number of shards.
     async fn folders(&self) -> Result<Vec<(PathBuf, (ShardId, u16))>, IoError> {
-        let (parent, own) = (self.home.path.join(FOLDER), (self.node.shard_id(), self.node.shards()));
+        let (parent, own) = (self.home.path.join(FOLDER), (self.node.shard_id(), self.node.owners()));
         let parse = |name: String| {
             let (shard, shards) = name.split_once("-of-")?;
             let owner = (ShardId(shard.parse().ok()?), shards.parse().ok().filter(|shards| *shards > 0)?);

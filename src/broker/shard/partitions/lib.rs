@@ -7,6 +7,7 @@
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `reader` | finds batches in the cache, on the disk or in the object store, for all who read |
 //! | `paused` | holds back the producers of a disk without room |
+//! | `full` | holds back the shards without partitions while the backlog is full |
 //! | `disk_reads` | limits the memory of consumers' reads from the disk |
 //! | `producer_memory`, `copied_producers` | keep the state of producers within its pool |
 //! | `storage` | starts the engine, handles its events and answers its questions |
@@ -32,6 +33,7 @@ mod created;
 mod damage;
 mod disk_reads;
 mod disk_work;
+mod full;
 mod handover;
 mod incomplete;
 mod mirror_log;
@@ -128,7 +130,7 @@ impl Partitions {
         })
     }
 
-    /// Starts the background tasks.
+    /// Starts the background tasks. A shard that owns no partitions needs none, and never touches a file.
     pub fn start(self: &Rc<Self>) {
         let owner = Rc::downgrade(self) as _;
         let (node, reader) = (self.node.clone(), Rc::downgrade(&self.reader));
@@ -190,6 +192,7 @@ impl Partitions {
                 self.appends.release_batches(&batches, version, &reply, out);
             }
             ToPartitions::JournalsReplayed(replayed) => self.note_replayed(replayed),
+            ToPartitions::ApplyMetadata { from, .. } if !self.node.is_owner() => out.answer(from, ()),
             ToPartitions::ApplyMetadata { from, scope } => {
                 world.spawn(self.applier.clone().apply(from, scope))
             }

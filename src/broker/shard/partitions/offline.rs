@@ -230,7 +230,7 @@ impl OfflineReplicas {
         let view = self.node.view().read();
         let all =
             view.partitions().map(|(topic, partition, _)| TopicPartition { topic: topic.id, partition });
-        self.review(all.filter(|key| owner_shard(*key, self.node.shards()) == self.node.shard_id()));
+        self.review(all.filter(|key| owner_shard(*key, self.node.owners()) == self.node.shard_id()));
     }
 
     /// Reviews the replicas that are known to be offline, because their topic may be gone.

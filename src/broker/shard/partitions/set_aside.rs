@@ -47,7 +47,7 @@ pub(super) async fn set_diverged_aside(replicas: &Replicas, key: TopicPartition,
 /// Call this only at startup, when the metadata includes the registration of this process and so is newer than all
 /// local logs.
 pub(super) async fn set_strays_aside(replicas: &Replicas, found: SortedSet<TopicPartition>) {
-    let (shards, this, me) = (replicas.node().shards(), replicas.node().shard_id(), replicas.node().id());
+    let (shards, this, me) = (replicas.node().owners(), replicas.node().shard_id(), replicas.node().id());
     let strays: Vec<_> = {
         let view = replicas.node().view().read();
         let mine = found.into_iter().filter(|key| owner_shard(*key, shards) == this);

@@ -25,7 +25,7 @@ pub fn new_storage(node: &NodeContext, dirs: &[DataDir]) -> ShardStorage {
     let conf = StorageConf {
         dir: "log".into(),
         shard: node.shard_id(),
-        shards: node.shards(),
+        shards: node.owners(),
         was_clean: node.clean_epoch().is_some(),
         journal_bytes: broker.journal_bytes,
         tail_cache_bytes: broker.memory.tail_cache_bytes,
@@ -125,7 +125,7 @@ impl Partitions {
     /// A file can't be read or written.
     pub async fn replay_journals(&self) -> Result<(), StorageError> {
         let (replayed, mut out) = (self.storage().replay_journals().await?, self.node.outbox());
-        for (shard, replayed) in self.node.every_shard().zip(replayed) {
+        for (shard, replayed) in self.node.every_owner().zip(replayed) {
             out.send(shard, ToPartitions::JournalsReplayed(Box::<Vec<Option<Replayed>>>::new(replayed)));
         }
         self.node.route(out);

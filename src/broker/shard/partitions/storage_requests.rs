@@ -29,7 +29,7 @@ pub(super) fn conditions(replicas: &Replicas) -> Vec<Condition> {
     let EraseProgress { request, is_done, bytes_left, mut kept } =
         storage.erase_progress().unwrap_or_default();
     kept.truncate(LISTED_MAX);
-    let mut found = vec![Condition::Erasure { shards: node.shards(), request, is_done, bytes_left, kept }];
+    let mut found = vec![Condition::Erasure { shards: node.owners(), request, is_done, bytes_left, kept }];
     found.extend(storage.missing_files().into_iter().filter_map(|it| missing_files(node, it)));
     found
 }

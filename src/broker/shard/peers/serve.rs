@@ -308,7 +308,7 @@ impl Peers {
                 PeerReply::CallBack(self.call_back(broker, is_port_closed).await)
             }
             PeerRequest::Range(read) => {
-                let owner = owner_shard(read.partition, node.shards());
+                let owner = owner_shard(read.partition, node.owners());
                 node.ask(owner, |from| ToPartitions::ReadRange { from, read }).await
             }
             PeerRequest::Txn(requests) => {
@@ -321,7 +321,7 @@ impl Peers {
             PeerRequest::Recall(members) => {
                 let mut out = node.outbox();
                 for (shard, members) in
-                    by_owner(members, |(group, member)| session_home(group, *member), node.shards())
+                    by_owner(members, |(group, member)| session_home(group, *member), node.owners())
                 {
                     out.send(shard, ToShares::Recall(members));
                 }

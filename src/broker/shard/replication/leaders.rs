@@ -202,7 +202,7 @@ impl Replication {
     /// shards and leaders share. The memory for catching up is divided only among the sessions that need it, so that a
     /// single leader can saturate the link.
     pub(super) fn window_limits(&self, kind: SessionKind) -> WindowLimits {
-        let (shards, leaders) = (usize::from(self.node.shards()), self.leaders.borrow());
+        let (shards, leaders) = (usize::from(self.node.owners()), self.leaders.borrow());
         let min = (BROKER_WINDOW_BYTES_MIN / shards).max(WINDOW_BYTES_MIN);
         let part =
             |sessions: usize| self.node.conf().memory.replication_part_bytes / shards / sessions.max(1);

@@ -230,7 +230,7 @@ impl SessionTask {
             self.session.apply(&request);
             for start in request.partitions.iter().skip(request.session.as_ref().map_or(0, |it| it.continued))
             {
-                self.owners.insert(owner_shard(start.partition, self.replication.node.shards()));
+                self.owners.insert(owner_shard(start.partition, self.replication.node.owners()));
             }
             let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
             if request.max_bytes <= 0 {
@@ -263,7 +263,7 @@ impl SessionTask {
             return;
         }
         node.with_outbox(|out| {
-            unwatch(self.watcher, node.shards(), removed.into_iter().map(|key| (key, 0)), out)
+            unwatch(self.watcher, node.owners(), removed.into_iter().map(|key| (key, 0)), out)
         });
     }
 
@@ -288,8 +288,8 @@ impl SessionTask {
         let max_bytes = bytes_max.saturating_sub(self.session.response_bytes());
         let budget = ReadBudget { max_bytes, wake_below: 0, without_records: false, large_batch: None };
         reply_room.borrow_mut().take(self.connection, max_bytes);
-        let rounds = FetchRounds::new(self.watcher, node.shards(), reads);
-        node.with_outbox(|out| inbox.rounds.borrow_mut().insert(rounds).begin(budget, out));
+        let rounds = FetchRounds::new(self.watcher, node.owners(), reads);
+        node.with_outbox(|out| inbox.rounds.borrow_mut().insert(rounds).begin(budget, usize::MAX, out));
         inbox.changed.until(|| inbox.rounds.borrow().as_ref().is_some_and(FetchRounds::is_complete)).await;
         self.replication.free_room(self.connection, max_bytes);
         let mut rounds = inbox.rounds.take().expect("the reads were in progress");

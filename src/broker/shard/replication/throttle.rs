@@ -129,7 +129,7 @@ impl Throttle {
     pub(super) fn window_bytes_max(&self) -> usize {
         let rate =
             self.limits.iter().map(|limit| limit.rate).min().and_then(|rate| usize::try_from(rate).ok());
-        (rate.unwrap_or(usize::MAX) / 4 / usize::from(self.node.shards())).max(FETCH_BYTES_MIN)
+        (rate.unwrap_or(usize::MAX) / 4 / usize::from(self.node.owners())).max(FETCH_BYTES_MIN)
     }
 
     /// Charges the records of a response to the rate budgets of all shards.
@@ -140,7 +140,7 @@ impl Throttle {
                 copied.iter().filter(|it| !it.records.is_empty() && self.applies(kind, it.partition));
             let used = RateUse { kind, rate, bytes: throttled.map(ReplicaData::bytes).sum() };
             if used.bytes > 0 {
-                self.node.every_shard().for_each(|shard| out.send(shard, ToReplication::RateUsed(used)));
+                self.node.every_owner().for_each(|shard| out.send(shard, ToReplication::RateUsed(used)));
             }
         }
         self.node.route(out);

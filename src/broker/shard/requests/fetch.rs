@@ -52,6 +52,8 @@ pub(super) struct FetchState {
     withheld: Cell<u32>,
     /// The partition with which the next fetch begins, instead of the first in its request.
     next_in_turn: Cell<Option<TopicPartition>>,
+    /// The number of owners that had a backlog for the last fetch. They share the next one, so that little is read in vain.
+    hungry_owners: Cell<Option<usize>>,
     /// When the offsets of a fetch are next given to `FetchOffsets`.
     next_sample: Cell<Duration>,
 }
@@ -319,7 +321,7 @@ impl Fetches {
         let fetch = Fetch {
             ticket,
             then,
-            rounds: FetchRounds::new(waiting, self.node.shards(), reads),
+            rounds: FetchRounds::new(waiting, self.node.owners(), reads),
             session_id,
             // A quiet partition may have changed between planning this fetch and running it.
             lacks_partitions: may_wait && session_id.is_some_and(|id| sessions.borrow().is_woken(id)),
@@ -386,7 +388,12 @@ impl Fetches {
             let wake_below = if now < fetch.deadline { fetch.min_bytes } else { 0 };
             let (max_bytes, without_records) = (fetch.room, fetch.is_over_quota);
             let large_batch = fetch.large_batch_in.zip(fetch.first_batch.as_ref().map(BatchMemory::bytes));
-            fetch.rounds.begin(ReadBudget { max_bytes, wake_below, without_records, large_batch }, out);
+            let sharers = fetch.ticket.connection.fetch().hungry_owners.get().unwrap_or(usize::MAX);
+            fetch.rounds.begin(
+                ReadBudget { max_bytes, wake_below, without_records, large_batch },
+                sharers,
+                out,
+            );
             fetch.rounds.is_complete()
         };
         if complete { self.end_round(set, out) } else { Progress::Waits }
@@ -507,6 +514,7 @@ impl Fetches {
         fetch.ticket.request.keep_batch(fetch.first_batch.take());
         let Fetch { ticket, then, mut rounds, rotated, room, is_over_quota, idle_pause, .. } = fetch;
         let memory = ticket.connection.memory();
+        ticket.connection.fetch().hungry_owners.set(Some(rounds.hungry_owners()));
         let (state, (reads, replies)) = (ticket.connection.fetch(), rounds.parts_mut());
         // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
         let is_withheld = is_over_quota || self.quotas.is_over_quota(&ticket);

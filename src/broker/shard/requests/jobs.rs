@@ -114,7 +114,7 @@ impl Requests {
         let mut calls = (0..).zip(calls).peekable();
         while calls.peek().is_some() {
             connection.until(|| !self.calls.is_paused(set)).await;
-            self.append_room.wait().await;
+            self.write_room.wait().await;
             self.wait_for_turn(&connection).await;
             let mut bytes = 0;
             let mut fits = |(_, call): &(u32, PartitionCall)| {

@@ -32,6 +32,7 @@ mod share;
 mod trace;
 mod turns;
 mod usage;
+mod write_room;
 
 pub use logins::TokenVerifiers;
 
@@ -44,6 +45,7 @@ use quotas::Quotas;
 use ringlog_api::{Plan, PlanContinuation};
 use ringlog_base::Origin;
 use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
+use ringlog_base::memory::Allowance;
 use ringlog_base::memory::PoolKind;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_group::call::GroupOp;
@@ -72,7 +74,7 @@ const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 /// The connections of this shard, and their requests.
 pub struct Requests {
     node: Rc<NodeContext>,
-    append_room: AppendRoom,
+    write_room: write_room::WriteRoom,
     mesh: Rc<BufferedMesh>,
     memory: Rc<response_memory::Budget>,
     /// The requests beyond `PIPELINE_MAX` on all connections.
@@ -100,11 +102,11 @@ impl Requests {
         token_verifiers: TokenVerifiers,
         stages: Arc<RequestHistograms>,
     ) -> Rc<Self> {
-        let response_bytes = node.conf().memory.response_bytes / usize::from(node.shards());
-        let memory = response_memory::Budget::new(response_bytes, node.pool(PoolKind::LargeBatches).clone());
+        let allowance = Allowance::new(node.pool(PoolKind::Responses), node.shards());
+        let memory = response_memory::Budget::new(allowance, node.pool(PoolKind::LargeBatches).clone());
         let quotas = Quotas::new(node.clone());
         Rc::new(Requests {
-            append_room,
+            write_room: write_room::WriteRoom::new(append_room),
             mesh,
             memory,
             planner: planner::Planner::new(node.clone(), quotas.clone()),
@@ -135,6 +137,7 @@ impl Requests {
     pub fn handle(self: &Rc<Self>, message: ToRequests, out: &mut Outbox) {
         match message {
             ToRequests::PartitionReplies(replies) => self.take_partition_replies(replies, out),
+            ToRequests::OwnerIsFull(is_full) => self.write_room.note_owner(is_full),
             ToRequests::Pause(set) => self.calls.pause(set),
             ToRequests::Resume(set) => self.calls.resume(set),
             ToRequests::GroupReplies(replies) => self.take_replies(replies, out),
@@ -154,9 +157,10 @@ impl Requests {
         }
     }
 
-    /// The bytes that responses use, and the bytes that fetch sessions use.
-    pub fn memory_use(&self) -> (usize, usize) {
-        (self.memory.used(), self.planner.sessions().borrow().bytes())
+    /// Tells the pools exactly what responses and fetch sessions use.
+    pub fn publish_memory(&self) {
+        self.memory.publish();
+        self.planner.sessions().borrow().publish_memory();
     }
 
     pub fn usage(&self) -> &usage::Usage {
@@ -388,7 +392,7 @@ impl Requests {
             Progress::Done { ticket, then, outcome } => {
                 self.resume(ticket, then, outcome, out);
                 let quiet = self.planner.sessions().borrow_mut().take_unwatched();
-                for (shard, partitions) in by_owner(quiet, |it| it.partition, self.node.shards()) {
+                for (shard, partitions) in by_owner(quiet, |it| it.partition, self.node.owners()) {
                     out.send(shard, ToPartitions::Watch { from: self.node.shard_id(), partitions });
                 }
             }

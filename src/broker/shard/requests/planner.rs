@@ -8,6 +8,7 @@ use super::trace::TracedRequest;
 use ringlog_api::{Context, FetchSessions, ProducerIdBlock, RefusedOperations, RequestHeader, api_name};
 use ringlog_audit::{Entry, Stream, json};
 use ringlog_base::limits::DECODED_BYTES_MAX;
+use ringlog_base::memory::Allowance;
 use ringlog_base::memory::PoolKind;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
@@ -29,8 +30,7 @@ pub(super) struct Planner {
 
 impl Planner {
     pub(super) fn new(node: Rc<NodeContext>, quotas: Rc<Quotas>) -> Self {
-        let sessions =
-            FetchSessions::new(node.conf().memory.fetch_session_bytes / usize::from(node.shards()));
+        let sessions = FetchSessions::new(Allowance::new(node.pool(PoolKind::FetchSessions), node.shards()));
         Planner { node, quotas, sessions: sessions.into(), producer_ids: RefCell::default() }
     }
 

@@ -14,6 +14,7 @@
 //! batch that would take much of the budget is counted in the broker's pool of large batches instead.
 
 use super::request_memory::LargeRequests;
+use ringlog_base::memory::Allowance;
 use ringlog_base::memory::{Holder, Lease, Pool, Share};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Permit, Semaphore, SortedMap};
@@ -34,7 +35,7 @@ pub(super) struct ResponseMemory {
 /// A shard's memory for responses.
 #[derive(Debug)]
 pub(super) struct Budget {
-    max: usize,
+    allowance: Allowance,
     large_batches: Arc<Pool>,
     total: Usage,
     users: RefCell<SortedMap<Holder, Rc<User>>>,
@@ -70,9 +71,9 @@ impl Usage {
 }
 
 impl Budget {
-    pub(super) fn new(max: usize, large_batches: Arc<Pool>) -> Rc<Self> {
+    pub(super) fn new(allowance: Allowance, large_batches: Arc<Pool>) -> Rc<Self> {
         let (total, users, released, large_request_ended) = Default::default();
-        Rc::new(Budget { max, large_batches, total, users, released, large_request_ended })
+        Rc::new(Budget { allowance, large_batches, total, users, released, large_request_ended })
     }
 
     pub(super) fn of(self: &Rc<Self>, holder: Holder) -> ResponseMemory {
@@ -83,6 +84,10 @@ impl Budget {
         }
     }
 
+    pub(super) fn publish(&self) {
+        self.allowance.publish(self.used());
+    }
+
     /// Bytes that are in use or reserved, without large batches.
     pub(super) fn used(&self) -> usize {
         self.total.bytes.get().saturating_sub(self.total.large_batch_bytes.get())
@@ -90,9 +95,9 @@ impl Budget {
 }
 
 impl ResponseMemory {
-    /// The shard's budget.
+    /// The shard's budget, which shrinks while other shards need more.
     pub(super) fn max(&self) -> usize {
-        self.shard.max
+        self.shard.allowance.max()
     }
 
     /// The large requests of all users, and those of this user.
@@ -144,12 +149,14 @@ impl ResponseMemory {
     /// Reserves memory. The last request that was admitted may exceed the user's share.
     pub(super) fn reserve(&self, bytes: usize) {
         self.usages().iter().for_each(|usage| usage.bytes.set(usage.bytes.get() + bytes));
+        self.shard.allowance.set_used(self.shard.used());
     }
 
     pub(super) fn release(&self, bytes: usize) {
         for usage in self.usages() {
             usage.bytes.set(usage.bytes.get().checked_sub(bytes).expect("only reserved memory is released"));
         }
+        self.shard.allowance.set_used(self.shard.used());
         self.shard.released.notify();
     }
 
@@ -185,9 +192,9 @@ impl ResponseMemory {
             false => None,
         };
         (is_large || bytes <= self.room(Share::ThreeQuarters)).then(|| {
-            self.reserve(bytes);
             let moved = if is_large { bytes } else { 0 };
             self.usages().iter().for_each(|it| it.large_batch_bytes.set(it.large_batch_bytes.get() + moved));
+            self.reserve(bytes);
             BatchMemory { memory: self.clone(), bytes, reserved: bytes, lease }
         })
     }
@@ -236,7 +243,7 @@ pub(super) mod tests {
 
     /// Alice and Bob on a shard with a budget of `max` bytes. The pool of large batches has ten times as much.
     pub(crate) fn users(max: usize) -> [ResponseMemory; 2] {
-        let budget = Budget::new(max, Pool::new(10 * max));
+        let budget = Budget::new(Allowance::new(&Pool::new(max), 1), Pool::new(10 * max));
         ["alice", "bob"].map(|name| budget.of(Holder::named(name)))
     }
 

@@ -25,6 +25,8 @@ use std::time::Duration;
 /// The first bytes of a request are its API key.
 const PRODUCE: [u8; 2] = [0, 0];
 const API_VERSIONS: [u8; 2] = [0, 18];
+/// The keys of Produce, Fetch and ShareFetch.
+const WITH_RECORDS: [[u8; 2]; 3] = [[0, 0], [0, 1], [0, 78]];
 
 /// How long a client that has hung up still gets responses. It may have closed only its sending direction.
 const HANG_UP_GRACE: Duration = Duration::from_secs(1);
@@ -60,6 +62,8 @@ struct Receiver<'a> {
     /// Whether the last request that has started wasn't a Produce request.
     runs_alone: bool,
     has_turn: bool,
+    /// The client has produced or fetched on this connection.
+    is_busy: bool,
     /// The first place in the line of the user's requests that wait for memory.
     place: Option<Permit>,
     /// The client as it was when the connection was last billed to a user.
@@ -99,7 +103,7 @@ impl Receiver<'_> {
 
     fn conditions(&self) -> Conditions {
         Conditions {
-            has_write_room: self.requests.append_room.has_room() && self.requests.mesh.has_room(),
+            has_write_room: self.requests.write_room.has_room() && self.requests.mesh.has_room(),
             frame: self.frame.as_ref().map(|frame| frame.kind),
             has_turn: self.has_turn,
             ..self.connection.conditions(self.runs_alone, self.place.is_some())
@@ -116,7 +120,7 @@ impl Receiver<'_> {
             }
             Wait::Throttle => connection.wait_while_throttled(world).await,
             Wait::WriteRoom => {
-                or(requests.append_room.wait(), close_if_disk_hangs(&requests.node, connection)).await;
+                or(requests.write_room.wait(), close_if_disk_hangs(&requests.node, connection)).await;
                 requests.mesh.wait_for_room().await;
             }
             Wait::Memory => {
@@ -195,6 +199,10 @@ impl Receiver<'_> {
         let (requests, connection) = (self.requests, self.connection);
         let Received { bytes, kind, times } = self.frame.take().expect("only a frame is started");
         let is_setup = bytes.starts_with(&API_VERSIONS) || !connection.identity().is_known();
+        if !self.is_busy && WITH_RECORDS.iter().any(|key| bytes.starts_with(key)) {
+            self.is_busy = true;
+            self.reader.set_busy();
+        }
         let world = requests.node.world();
         let timing = requests.tracer.begin(world, times.0, times.1);
         requests.turns.measure(world, connection.cost(), || requests.take_request(connection, bytes, timing));
@@ -222,7 +230,7 @@ impl Requests {
             self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
             let end = match self.quotas.admits(&connection) {
                 true => {
-                    let (frame, runs_alone, has_turn, place, billed, sent) = Default::default();
+                    let (frame, runs_alone, has_turn, is_busy, place, billed, sent) = Default::default();
                     let (requests, connection) = (&self, &connection);
                     let receiver = Receiver {
                         requests,
@@ -231,6 +239,7 @@ impl Requests {
                         frame,
                         runs_alone,
                         has_turn,
+                        is_busy,
                         place,
                         billed,
                         sent,

@@ -78,7 +78,7 @@ impl ShareConnections {
     pub(super) fn end(&self, connection: &Connection, node: &NodeContext, out: &mut Outbox) {
         let Some(name) = connection.share().name.get() else { return };
         self.0.borrow_mut().remove(&name.set);
-        node.every_shard().for_each(|shard| out.send(shard, ToShares::Disconnected(name)));
+        node.every_owner().for_each(|shard| out.send(shard, ToShares::Disconnected(name)));
     }
 }
 
@@ -134,7 +134,7 @@ impl ShareFetch<'_> {
             (self.node, &self.ticket.connection, &member, partitions.first().copied());
         let wait = Duration::from_millis(max_wait_ms.into()).min(node.conf().net.idle_max);
         let (deadline, mut by_shard) =
-            (node.world().mono() + wait, by_owner(partitions, |key| *key, node.shards()));
+            (node.world().mono() + wait, by_owner(partitions, |key| *key, node.owners()));
         let turn = by_shard.iter().position(|(_, partitions)| partitions.first() == first.as_ref());
         by_shard.rotate_left(turn.unwrap_or(0));
         self.quotas.limit_fetch(&self.ticket.request, &mut demand.bytes, &mut demand.bytes_min);
@@ -171,7 +171,7 @@ impl ShareFetch<'_> {
         // The session may have ended, and have released its records, before these were acquired.
         let unsent =
             fetched.extract_if(.., |_| is_gone()).filter_map(|(key, it)| Some((key, it.ok()?.acquired)));
-        for (shard, acquired) in by_owner(unsent, |(key, _)| *key, node.shards()) {
+        for (shard, acquired) in by_owner(unsent, |(key, _)| *key, node.owners()) {
             out.send(shard, ToShares::TakeBack { group: group.clone(), member: *member, acquired });
         }
         let is_served = fetched.iter().any(|(_, it)| it.is_ok());

@@ -79,7 +79,7 @@ impl Shares {
             ToShares::Calls(calls) => self.handle_calls(calls, out),
             ToShares::Disconnected(connection) => {
                 for ((group, member), partitions) in self.sessions.borrow_mut().disconnect(connection) {
-                    for (shard, partitions) in by_owner(partitions, |key| *key, self.node.shards()) {
+                    for (shard, partitions) in by_owner(partitions, |key| *key, self.node.owners()) {
                         out.send(shard, ToShares::Release { group: group.clone(), member, partitions });
                     }
                 }

@@ -79,7 +79,7 @@ pub struct Tiering {
 impl Tiering {
     pub fn new(replicas: &Rc<Replicas>, store: Option<Box<dyn ObjectStore>>) -> Rc<Self> {
         let node = TierContext::new(replicas.node(), store);
-        let budget = Budget::divide(node.pool(PoolKind::Remote).floor() / usize::from(node.shards()));
+        let budget = Budget::divide(node.pool(PoolKind::Remote).floor() / usize::from(node.owners()));
         let downloads = Downloads::new(&node, replicas, budget);
         let (reads, uploads) = (RemoteReads::new(&downloads), Uploads::new(&downloads));
         let bootstraps = Bootstraps::new(&downloads, &reads);

@@ -237,7 +237,7 @@ impl Uploads {
     pub(super) fn begin_rounds(self: &Rc<Self>, mut survey: Survey) {
         let (node, round_bytes) = (self.downloads.node(), self.size.get().bytes());
         self.report(&survey);
-        let cached_bytes = node.conf().memory.tail_cache_bytes / usize::from(node.shards()) / 4;
+        let cached_bytes = node.conf().memory.tail_cache_bytes / usize::from(node.owners()) / 4;
         let is_busy = busy(&survey.candidates, cached_bytes as u64);
         // A later round would wait in vain for the blobs of other shards.
         let is_on_time = survey.ends_interval || survey.now_ms % self.interval_ms() < self.interval_ms() / 4;

@@ -31,6 +31,9 @@ const RATES_MAX: usize = 16;
 /// The plausible range of a disk's throughput.
 const BYTES_PER_SECOND: std::ops::RangeInclusive<u64> = 100_000..=1_000_000_000_000;
 
+/// What one shard appends in batches of 1 KiB, with a margin.
+const OWNER_BYTES_PER_SECOND: u64 = 250_000_000;
+
 /// The longest plausible time for a small write.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
@@ -114,9 +117,14 @@ impl DiskSpeed {
     }
 
     /// The settings that depend on the disk. `docs/install.md` explains them.
-    pub(super) fn settings(&self) -> [Setting; 1] {
+    pub(super) fn settings(&self, disks: usize) -> [Setting; 2] {
         let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= best(&self.reads) / 10 * 9);
-        [("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16))))]
+        let owners = (best(&self.writes) * disks as u64 / OWNER_BYTES_PER_SECOND)
+            .clamp(2, ringlog_base::limits::OWNERS_DEFAULT_MAX.into());
+        [
+            ("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16)))),
+            ("partition.shards", owners),
+        ]
     }
 
     /// The measurements as a table.
@@ -164,7 +172,7 @@ pub(crate) fn derive_settings(layers: &mut ConfigLayers) -> Result<Vec<Setting>,
     let speed = answer
         .ok_or_else(|| format!("{shown}: the disk hasn't answered within {READ_PATIENCE:?}"))?
         .map_err(|why| format!("{shown}: {why}; run `ringlog iotune` again, or delete the file"))?;
-    let settings = speed.map(|speed| speed.settings()).into_iter().flatten();
+    let settings = speed.map(|speed| speed.settings(layers.log_dirs().len())).into_iter().flatten();
     Ok(settings.filter(|(name, value)| layers.add_measured(name, &value.to_string(), &shown)).collect())
 }
 
@@ -202,14 +210,16 @@ mod tests {
     #[test]
     fn settings_fit_the_disk() {
         let mut speed = disk(200, 1200);
-        assert_eq!(speed.settings(), [("fetch.disk.reads", 4)]);
+        assert_eq!(speed.settings(1)[0], ("fetch.disk.reads", 4));
+        speed.writes = vec![Rate { at_once: 1, bytes_per_second: 400_000_000 }];
+        assert_eq!([1, 4, 64].map(|disks| speed.settings(disks)[1].1), [2, 6, 16]);
         speed.reads[2].bytes_per_second *= 2;
-        assert_eq!(speed.settings(), [("fetch.disk.reads", 16)], "the disk needs a deep queue");
+        assert_eq!(speed.settings(1)[0], ("fetch.disk.reads", 16), "the disk needs a deep queue");
         speed.reads[0].bytes_per_second = speed.reads[2].bytes_per_second;
-        assert_eq!(speed.settings(), [("fetch.disk.reads", 2)], "a queue gains nothing");
+        assert_eq!(speed.settings(1)[0], ("fetch.disk.reads", 2), "a queue gains nothing");
         for extreme in [disk(1, 1), disk(1_000_000, 100_000)] {
             let mut layers = ConfigLayers::default();
-            for (name, value) in extreme.settings() {
+            for (name, value) in extreme.settings(64) {
                 assert!(BROKER_KEYS.iter().any(|key| key.name == name));
                 layers.add_measured(name, &value.to_string(), "f");
             }
@@ -263,8 +273,8 @@ mod tests {
         let mut speed = disk(1000, 125);
         speed.reads[2].bytes_per_second *= 2;
         std::fs::write(dir.join(FILE_NAME), speed.to_toml().unwrap()).unwrap();
-        assert_eq!(derive(None), (Ok(1), 16));
-        assert_eq!(derive(Some("7")), (Ok(0), 7), "an explicit value wins");
+        assert_eq!(derive(None), (Ok(2), 16));
+        assert_eq!(derive(Some("7")), (Ok(1), 7), "an explicit value wins");
         for content in ["x".repeat(10_000), "version = 1".to_owned()] {
             std::fs::write(dir.join(FILE_NAME), content).unwrap();
             let (derived, reads) = derive(None);

@@ -36,7 +36,7 @@ pub(crate) fn iotune(flags: &ConfigFlags) -> Result<(), Vec<String>> {
 /// Describes the settings that a broker derives from the measurement.
 fn settings_text(speed: &DiskSpeed, layers: &ConfigLayers) -> String {
     let mut out = "From its next start on, the broker uses:\n".to_owned();
-    for (name, _) in speed.settings() {
+    for (name, _) in speed.settings(1) {
         let (value, source) = layers.value(name);
         let _ = writeln!(out, "{name} = {value}  ({source})");
     }
@@ -127,7 +127,7 @@ mod tests {
             std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.order();
         assert_eq!(names, [FILE_NAME, "lock"]);
-        assert_eq!(derive_settings(&mut layers).map(|derived| derived.len()), Ok(1));
+        assert_eq!(derive_settings(&mut layers).map(|derived| derived.len()), Ok(2));
         assert!(settings_text(&speed, &layers).contains("(measured, see "));
         std::fs::remove_dir_all(&dir).unwrap();
     }

@@ -68,7 +68,7 @@ impl MetadataQuorum {
 
     /// Passes an announcement to this broker's shards. Returns whether all of them have confirmed it.
     pub(super) async fn hand_over_here(&self, moves: Vec<LeaderMove>) -> bool {
-        let shares = by_owner(moves, |it| it.partition, self.node.shards()).into_iter();
+        let shares = by_owner(moves, |it| it.partition, self.node.owners()).into_iter();
         let asked = shares
             .map(|(shard, moves)| self.node.ask(shard, move |from| ToPartitions::HandOver { from, moves }));
         let replies: Vec<PeerReply> = join_all(asked).await;

@@ -91,7 +91,7 @@ fn is_active(node: &TierContext) -> bool {
 
 async fn held_epoch(node: &TierContext) -> u64 {
     let ask = |shard| node.ask::<u64, _>(shard, |from| ToTiering::HeldEpoch { from });
-    join_all(node.every_shard().map(ask)).await.into_iter().fold(u64::MAX, u64::min)
+    join_all(node.every_owner().map(ask)).await.into_iter().fold(u64::MAX, u64::min)
 }
 
 /// Answers another broker's `PeerRequest::Backup`.

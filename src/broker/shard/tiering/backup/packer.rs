@@ -36,7 +36,7 @@ impl Packer {
         object.senders.push((from, object.bytes));
         object.bytes += blobs.iter().map(Bytes::len).sum::<usize>();
         object.blobs.extend(blobs);
-        if object.bytes >= OBJECT_BYTES || object.senders.len() >= self.node.shards().into() {
+        if object.bytes >= OBJECT_BYTES || object.senders.len() >= self.node.owners().into() {
             self.node.world().spawn(self.clone().write(open.remove(&lifetime)));
         } else if object.senders.len() == 1 {
             self.node.world().spawn(self.clone().write_later(lifetime, from));
