@@ -149,8 +149,9 @@ pub(super) async fn launch(
 
 /// Any record that was acknowledged before a commit may be a result of the work that the commit confirms.
 async fn check_group(old: &Site, restored: &Restored, new: &Site) {
-    // A restore allows for clocks that differ by a tenth of an interval.
-    let stated_ms = restored.stated_ms() - old.plan.interval_ms as i64 / 10;
+    // A restore allows for clocks that differ by a tenth of an interval, and for results in topics that its snapshot lacks.
+    let stated_ms =
+        restored.stated_ms().min(restored.plan.saved.snapshot.written_ms) - old.plan.interval_ms as i64 / 10;
     for place in new.places() {
         let commits = new.ledger(place).commits.clone();
         if commits.is_empty() {
