@@ -4,6 +4,10 @@
 use super::mem_log::MemLog;
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
+use ringlog_base::random::Random;
+
+/// Kafka's protocol shows the term as a 32-bit number, which lasts for a million starts of the whole quorum.
+const SKIPPED_TERMS_MAX: u64 = 4096;
 
 /// What to do with a message.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,11 +38,14 @@ pub(super) fn judge_message(node: &RawNode<MemLog>, message: &Message) -> Verdic
     match message.get_msg_type() {
         MessageType::MsgHeartbeat if message.commit > log.last_index() => Verdict::Forgotten(message.commit),
         MessageType::MsgAppend if !follows(message) => Verdict::Drop,
-        MessageType::MsgAppend
-            if message.index <= log.committed
-                && known(message.index).is_some_and(|term| term != message.log_term) =>
-        {
-            Verdict::TwoHistories(message.index)
+        MessageType::MsgAppend => {
+            let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
+            let mut committed = [(message.index, message.log_term)]
+                .into_iter()
+                .chain(entries)
+                .take_while(|(index, _)| *index <= log.committed);
+            let differing = committed.find(|(index, term)| known(*index).is_some_and(|own| own != *term));
+            differing.map_or(Verdict::Take, |(index, _)| Verdict::TwoHistories(index))
         }
         MessageType::MsgSnapshot => {
             let meta = message.get_snapshot().get_metadata();
@@ -51,6 +58,22 @@ pub(super) fn judge_message(node: &RawNode<MemLog>, message: &Message) -> Verdic
             Verdict::Drop
         }
         _ => Verdict::Take,
+    }
+}
+
+/// Two histories can be told apart only by their terms. Voters that were restored from older copies would elect the very terms
+/// that the lost history has. So a node that has seen no leader since its start skips some when a pre-vote lets it campaign.
+pub(super) fn skip_terms(node: &mut RawNode<MemLog>, message: &mut Message, random: &mut Random) {
+    let is_grant = message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+        && !message.reject
+        && message.term == node.raft.term + 1;
+    if !is_grant || node.raft.state != StateRole::PreCandidate || node.raft.raft_log.last_index() == 0 {
+        return;
+    }
+    let (granted, ..) = node.raft.prs().tally_votes();
+    if granted + 1 > node.store().members().voters().count() / 2 {
+        node.raft.term += random.below(SKIPPED_TERMS_MAX);
+        message.term = node.raft.term + 1;
     }
 }
 

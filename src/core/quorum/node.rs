@@ -71,6 +71,7 @@ pub struct QuorumNode {
     /// The snapshot that was recovered at startup, until it is passed to the caller.
     initial_snapshot: Option<Snapshot>,
     role: QuorumRole,
+    has_seen_leader: bool,
     random: Random,
     /// The election timeout in ticks, and the term and state for which it was drawn.
     election_timeout_ticks: usize,
@@ -113,6 +114,7 @@ impl QuorumNode {
             installing: VecDeque::new(),
             initial_snapshot,
             role: QuorumRole::default(),
+            has_seen_leader: false,
             random,
             election_timeout_ticks: 0,
             timeout_drawn_for: None,
@@ -326,6 +328,9 @@ impl QuorumNode {
         }
         match judge_message(node, &message) {
             Verdict::Take => {
+                if !self.has_seen_leader {
+                    super::guard::skip_terms(node, &mut message, &mut self.random);
+                }
                 // The `raft` crate returns an error for messages that don't fit this node's role. They can be ignored.
                 let _ = node.step(*message);
             }
@@ -504,6 +509,7 @@ impl QuorumNode {
     fn report_role(&mut self, role: QuorumRole, out: &mut QuorumEffects) {
         if role != self.role {
             self.role = role;
+            self.has_seen_leader |= role.leader.is_some();
             out.role = Some(role);
         }
     }

@@ -104,6 +104,8 @@ pub(super) struct Net {
     leaders: SortedMap<u64, NodeId>,
     /// The committed entries, each with the state after it.
     history: SortedMap<u64, (LogEntry, u64)>,
+    /// The test makes a second history, and no log is compacted.
+    forks: bool,
     proposals: u64,
     changed: Option<MembershipChangeResult>,
     trace: u64,
@@ -164,6 +166,7 @@ impl Net {
             stays_cut: false,
             leaders: SortedMap::new(),
             history: SortedMap::new(),
+            forks: false,
             proposals: 0,
             changed: None,
             trace: 0,
@@ -228,6 +231,9 @@ impl Net {
     }
 
     fn take(&mut self, id: NodeId, out: QuorumEffects) -> Result<(), String> {
+        if self.forks {
+            (self.history, self.leaders) = Default::default();
+        }
         self.changed = out.changed.or(self.changed);
         if let Some(snapshot) = out.installed {
             self.install(id, &snapshot)?;
@@ -392,6 +398,9 @@ impl Net {
     }
 
     fn compact(&mut self) -> Result<(), String> {
+        if self.forks {
+            return Ok(());
+        }
         for id in self.ids.clone() {
             let node = self.nodes.get_mut(&id).expect("the node is in the network");
             if node.quorum.is_some() && node.applied >= node.compacted + COMPACT_AFTER {
@@ -543,5 +552,27 @@ impl Net {
         }
         let behind = self.nodes.iter().find(|(id, node)| members.is_voter(**id) && node.applied + 5 < newest);
         behind.map_or(Ok(()), |(id, node)| Err(format!("{id} stays at {} of {newest}", node.applied)))
+    }
+}
+
+#[test]
+fn two_voters_from_older_copies_never_continue_the_log_of_the_third() {
+    for (seed, rounds) in (0..20).zip([60, 400].into_iter().cycle()) {
+        let (mut net, ids) = (Net::new(seed, 3), [0, 1, 2].map(NodeId));
+        net.forks = true;
+        let run = |net: &mut Net, ids: &[NodeId], rounds| {
+            ids.iter().for_each(|id| net.start(*id).unwrap());
+            net.quiet(rounds);
+            ids.iter().for_each(|id| net.kill(*id));
+            net.wires.clear();
+        };
+        run(&mut net, &ids, 100);
+        let copies = [0, 1].map(|nth| net.nodes[&ids[nth]].file.clone());
+        run(&mut net, &ids, 200);
+        ids.iter().zip(copies).for_each(|(id, copy)| net.nodes.get_mut(id).unwrap().file = copy);
+        run(&mut net, &ids[..2], rounds);
+        ids.iter().for_each(|id| net.start(*id).unwrap());
+        let why = net.run(&Plan::quiet(200)).expect_err("the two histories are noticed");
+        assert!(why.contains("stands down"), "seed {seed}: {why}");
     }
 }
