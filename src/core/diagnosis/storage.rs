@@ -124,7 +124,7 @@ fn log_dirs(id: i32, conditions: &[Condition]) -> Vec<Finding> {
 fn hung_dir(id: i32, dir: &str) -> Finding {
     Kind::DiskHangs.error(
         format!("The disk with {dir} of broker {id} hangs: a flush doesn't end."),
-        "Other in-sync replicas have taken over its partitions. The broker's other disks go on.",
+        "Its partitions wait, unless another in-sync replica has taken over. The broker's other disks go on.",
         "Look at the device (`dmesg`, `iostat -x`). The replicas return by themselves when the disk does.",
     )
 }
