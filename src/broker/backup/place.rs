@@ -79,7 +79,17 @@ impl Place {
     pub fn objection(&self, status: &TierStatus) -> Option<String> {
         let Some(claim) = status.claim.filter(|it| self.claims.contains(it)) else {
             let emptied = "the place lacks this cluster's objects; remote.storage.url has changed, or they were deleted";
-            return Some(if self.is_free() { emptied } else { FOREIGN }.to_owned());
+            let remedy = |claim| {
+                format!(
+                    "{emptied}; if they are lost for good, create the empty object {}",
+                    names::claim(claim)
+                )
+            };
+            return Some(if self.is_free() {
+                status.claim.map_or(emptied.to_owned(), remedy)
+            } else {
+                FOREIGN.to_owned()
+            });
         };
         if self.claims.iter().any(|other| other.generation > claim.generation) {
             Some(format!(

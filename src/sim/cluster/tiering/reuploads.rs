@@ -65,3 +65,16 @@ fn uploads_into_an_empty_mount_point_cost_no_record() {
         });
     });
 }
+
+#[test]
+fn a_store_that_is_lost_whole_is_filled_again_once_it_has_the_claim() {
+    Seeds::new(2, 30).run(|seed| {
+        run(seed, PAIR, &[], async |site, mut writer| {
+            site.exec.kill(site.tasks);
+            writer.write_some(&[PLACE], 12).await;
+            site.bucket.objects().retain(|name, _| names::parse_claim(name).is_some());
+            writer.write_some(&[PLACE], 3).await;
+            check_store_alone(site).await;
+        });
+    });
+}
