@@ -33,7 +33,7 @@ pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String
             descriptors_needed(*shards, owner_count(&conf).min(*shards), conf.log_dirs.len())
                 <= descriptors_max() / 2
         });
-        conf.shards = by_files.last().unwrap_or(1).min(shards_in_memory(&conf, ram_bytes()));
+        conf.shards = by_files.last().unwrap_or(1).min(default_shards_max(&conf, ram_bytes()));
     }
     if is_default {
         grow_cache(&mut conf);
@@ -47,7 +47,13 @@ fn shards_in_memory(conf: &BrokerConf, ram_bytes: u64) -> u16 {
     u16::try_from(left / SHARD_BYTES as u64).unwrap_or(u16::MAX).max(1)
 }
 
-/// Says if the operator has asked for more shards than the memory may bear.
+/// A generous `memory.bytes` must not leave a large server with one shard, so the shards may always have an eighth.
+fn default_shards_max(conf: &BrokerConf, ram_bytes: u64) -> u16 {
+    let in_eighth = u16::try_from(ram_bytes / 8 / SHARD_BYTES as u64).unwrap_or(u16::MAX);
+    shards_in_memory(conf, ram_bytes).max(in_eighth)
+}
+
+/// Says if there are more shards than the memory may bear.
 pub(super) fn warn_of_shards(conf: &BrokerConf) {
     let most = shards_in_memory(conf, ram_bytes());
     if conf.shards > most {
@@ -114,6 +120,16 @@ fn limit_files(groups: &str, root: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_shards_fit_into_a_container_and_fill_a_server() {
+        let most = |memory_gib: f64, ram_gib: u64| {
+            let conf =
+                BrokerConf::check(ConfigLayers::default(), (memory_gib * f64::from(1 << 30)) as u64).unwrap();
+            default_shards_max(&conf, ram_gib << 30)
+        };
+        assert_eq!([most(0.25, 1), most(0.5, 2), most(1.0, 1), most(60.0, 64)], [4, 11, 1, 85]);
+    }
 
     fn files(groups: &str) -> Vec<String> {
         let files = limit_files(groups, Path::new("/sys/fs/cgroup"));
