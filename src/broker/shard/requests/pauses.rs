@@ -153,12 +153,8 @@ pub(super) async fn wait_for_batch_memory(
         let _place = memory.line_for_batch(bytes).acquire(1).await;
         let reserved = OnceCell::new();
         let try_reserve = || memory.try_reserve_batch(bytes).is_some_and(|it| reserved.set(it).is_ok());
-        // Only the memory of large batches can be released by other shards.
-        if memory.is_large_batch(bytes) {
-            or(memory.until(try_reserve), poll_for_memory(try_reserve, |pause| world.sleep(pause))).await;
-        } else {
-            memory.until(try_reserve).await;
-        }
+        // Other shards release memory too.
+        or(memory.until(try_reserve), poll_for_memory(try_reserve, |pause| world.sleep(pause))).await;
         reserved.into_inner()
     };
     connection.unless_abandoned(during_shortage(world, reserve)).await.flatten()
