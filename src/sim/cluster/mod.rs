@@ -53,6 +53,7 @@ mod several_disks;
 mod shares;
 #[cfg(feature = "slow-tests")]
 mod snapshots;
+#[cfg(feature = "slow-tests")]
 mod streams;
 mod tests;
 #[cfg(feature = "slow-tests")]
