@@ -104,7 +104,7 @@ impl Shard {
         let entries = ringlog_audit::of_command(&self.0.node.view().read(), &command);
         let (outcome, author) = (self.command(command).await, ringlog_audit::Author::inside(author));
         if !matches!(outcome, CommandOutcome::Refused(_)) {
-            self.0.node.audit(entries.into_iter().map(|it| it.by(&author).ended([])));
+            self.0.node.audit(entries.map(|it| it.by(&author).ended([])));
         }
         outcome
     }

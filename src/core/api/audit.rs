@@ -1,7 +1,7 @@
 //! The audit log's entries for the steps of requests that change something (`docs/audit.md`).
 
 use super::Plan;
-use ringlog_audit::{Entry, Value, json};
+use ringlog_audit::{Entries, Entry, Value, json};
 use ringlog_base::{Call, ErrorCode, TopicPartition};
 use ringlog_cluster::ClusterState;
 use ringlog_group::call::{GroupOp, GroupReply};
@@ -23,22 +23,19 @@ pub fn may_change(api_key: i16, plan: &Plan) -> bool {
     }
 }
 
-/// The entries for each call of a step, in the order of its replies.
+/// The entries for a call of a step, by the position of its reply. `None` beyond the last call.
 #[must_use]
-pub fn entries(state: &ClusterState, plan: &Plan) -> Vec<Vec<Entry>> {
-    match plan {
-        Plan::Cluster(commands, _) => {
-            commands.iter().map(|it| ringlog_audit::of_command(state, it)).collect()
-        }
-        Plan::Partitions(calls, _) => {
-            calls.iter().map(|it| Vec::from_iter(of_partition(state, it))).collect()
-        }
-        Plan::Groups(calls, _) => calls.iter().map(|it| Vec::from_iter(of_group(state, &it.op))).collect(),
-        Plan::Shares(calls, _) => calls.iter().map(|it| Vec::from_iter(of_share(state, it))).collect(),
-        Plan::AlterMirror(request, _) => vec![Vec::from_iter(of_mirror(request))],
-        Plan::Audit(entries, _) => vec![entries.clone()],
-        _ => Vec::new(),
-    }
+pub fn entries(state: &ClusterState, plan: &Plan, nth: usize) -> Option<Entries> {
+    let entry = match plan {
+        Plan::Cluster(commands, _) => return Some(ringlog_audit::of_command(state, commands.get(nth)?)),
+        Plan::Partitions(calls, _) => of_partition(state, calls.get(nth)?),
+        Plan::Groups(calls, _) => of_group(state, &calls.get(nth)?.op),
+        Plan::Shares(calls, _) => of_share(state, calls.get(nth)?),
+        Plan::AlterMirror(request, _) if nth == 0 => of_mirror(request),
+        Plan::Audit(entries, _) if nth == 0 => return Some(Box::new(entries.clone().into_iter())),
+        _ => return None,
+    };
+    Some(Box::new(entry.into_iter()))
 }
 
 fn of_partition(state: &ClusterState, Call { partition, op }: &Call<PartitionOp>) -> Option<Entry> {

@@ -18,12 +18,28 @@ pub fn of_acl(action: &str, acl: &AclBinding) -> Entry {
     Entry::change(action, &acl.principal, details)
 }
 
+/// One request can make tens of thousands of changes, so their entries are built when they are taken.
+pub type Entries = Box<dyn Iterator<Item = Entry>>;
+
 /// The entries for what a command is about to do. A command that only asks, or that brokers send for themselves, has none.
 #[must_use]
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
-pub fn of_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
+pub fn of_command(state: &ClusterState, command: &Command) -> Entries {
+    match command {
+        Command::CreateAcls { acls } => Box::new(acls.clone().into_iter().map(|acl| of_acl("add-acl", &acl))),
+        Command::Reassign { moves, .. } => Box::new(moves.clone().into_iter().map(|it| {
+            let details = json!({ "partition": it.partition.0, "replicas": it.replicas.as_deref().map(ids) });
+            Entry::change("move-partition", &it.topic, details)
+        })),
+        _ => Box::new(of_small_command(state, command).into_iter()),
+    }
+}
+
+fn ids(ids: &[NodeId]) -> Vec<i32> {
+    ids.iter().map(|id| id.0).collect()
+}
+
+fn of_small_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
     let one = |action, name: &str, details| vec![Entry::change(action, name, details)];
-    let ids = |ids: &Vec<NodeId>| Vec::from_iter(ids.iter().map(|id| id.0));
     match command {
         Command::CreateTopic { topic, validate_only: false } if !is_internal_topic(&topic.name) => {
             let partitions = i64::from(topic.partitions).max(topic.assignment.len() as i64);
@@ -51,12 +67,8 @@ pub fn of_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
                 |it: &mut _, (name, edit): &(String, ConfigEdit)| ringlog_cluster::apply_edit(it, name, edit);
             vec![of_settings(state, target, &|it| edits.iter().for_each(|edit| apply(it, edit)))]
         }
-        Command::CreateAcls { acls } => acls.iter().map(|acl| of_acl("add-acl", acl)).collect(),
-        Command::DeleteAcls { filters } => {
-            let selected = filters.iter().flat_map(|it| state.acls().select(it)).take(ACLS_MAX);
-            let entries: Vec<_> = selected.map(|acl| of_acl("remove-acl", &acl)).collect();
-            if entries.is_empty() { one("remove-acl", "", Value::Null) } else { entries }
-        }
+        // Only the outcome says which ACLs the filters select.
+        Command::DeleteAcls { filters } => one("remove-acl", "", json!({ "filters": filters.len() })),
         Command::AlterUser { name, change } => {
             let (action, mechanism) = match change {
                 CredentialChange::Set(credential) => ("set-password", credential.mechanism),
@@ -80,10 +92,6 @@ pub fn of_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
             let rates = change.quotas.iter().map(|(key, rate)| (key.name(), rate.map(|it| it.get())));
             one("set-quotas", &change.entity.to_string(), rates.collect())
         }
-        Command::Reassign { moves, .. } => Vec::from_iter(moves.iter().map(|it| {
-            let details = json!({ "partition": it.partition.0, "replicas": it.replicas.as_ref().map(ids) });
-            Entry::change("move-partition", &it.topic, details)
-        })),
         Command::ElectLeaders { partitions, unclean } => {
             let names = partitions.iter().flatten().map(|(topic, index)| format!("{topic}-{}", index.0));
             one("elect-leaders", "", json!({ "unclean": unclean, "partitions": Vec::from_iter(names) }))
@@ -99,9 +107,6 @@ pub fn of_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
         _ => Vec::new(),
     }
 }
-
-/// The active controller refuses to remove more ACLs at once.
-const ACLS_MAX: usize = ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 
 fn topic_name(state: &ClusterState, id: TopicId) -> String {
     state.topic_by_id(id).map_or_else(|| id.to_string(), |it| it.name.to_string())
@@ -131,30 +136,32 @@ fn of_settings(
 
 /// Gives the entries of a command their results.
 #[must_use]
-pub fn with_outcome(entries: Vec<Entry>, outcome: &CommandOutcome) -> Vec<Entry> {
+pub fn with_outcome(entries: Vec<Entry>, outcome: &CommandOutcome) -> Entries {
     let code = |error: Option<&CommandError>| error.map_or(ErrorCode::None, |it| it.error).code();
-    let ended = |codes: &[i16]| entries.iter().map(|it| it.clone().ended(codes.iter().copied())).collect();
     match outcome {
-        CommandOutcome::Refused(refusal) => ended(&[code(Some(refusal))]),
-        // This broker's metadata may have been behind the controller's.
+        CommandOutcome::Refused(refusal) => with_codes(entries, vec![code(Some(refusal))]),
         CommandOutcome::DeletedAcls(deleted) => {
             let author = entries.first().map(|it| it.author.clone()).unwrap_or_default();
-            let deleted = ringlog_base::SortedSet::from_iter(deleted.iter().flatten());
-            deleted.into_iter().map(|acl| of_acl("remove-acl", acl).by(&author).ended([])).collect()
+            let mut seen = ringlog_base::SortedSet::new();
+            let deleted = deleted.concat().into_iter().filter(move |acl| seen.insert(acl.clone()));
+            Box::new(deleted.map(move |acl| of_acl("remove-acl", &acl).by(&author).ended([])))
         }
-        CommandOutcome::Reassigned(results) => entries
-            .into_iter()
-            .zip(results)
-            .map(|(it, result)| it.ended([code(result.as_ref().err())]))
-            .collect(),
+        CommandOutcome::Reassigned(results) => {
+            let codes = Vec::from_iter(results.iter().map(|it| code(it.as_ref().err())));
+            Box::new(entries.into_iter().zip(codes).map(|(it, code)| it.ended([code])))
+        }
         CommandOutcome::Elected(results) => {
-            let elected = results.iter().filter(|it| it.result.is_ok());
+            let (mut entries, elected) = (entries, results.iter().filter(|it| it.result.is_ok()));
             let names = Value::from_iter(elected.map(|it| format!("{}-{}", it.topic, it.partition.0)));
-            let codes = Vec::from_iter(results.iter().map(|it| code(it.result.as_ref().err())));
-            let mut entries: Vec<Entry> = ended(&codes);
             entries.iter_mut().for_each(|it| it.details["partitions"] = names.clone());
-            entries
+            with_codes(entries, results.iter().map(|it| code(it.result.as_ref().err())).collect())
         }
-        _ => ended(&[]),
+        _ => with_codes(entries, Vec::new()),
     }
+}
+
+/// Gives each entry the error codes of a change's parts.
+#[must_use]
+pub fn with_codes(entries: Vec<Entry>, codes: Vec<i16>) -> Entries {
+    Box::new(entries.into_iter().map(move |it| it.ended(codes.iter().copied())))
 }

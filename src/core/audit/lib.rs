@@ -11,6 +11,6 @@ mod commands;
 mod entry;
 
 pub use bursts::Bursts;
-pub use commands::{of_acl, of_command, with_outcome};
+pub use commands::{Entries, of_acl, of_command, with_codes, with_outcome};
 pub use entry::{AuditLog, Author, Entry, Page, Stream, Written};
 pub use serde_json::{Value, json};

@@ -139,7 +139,8 @@ impl ShardAudit {
 
 impl AuditLog for ShardAudit {
     fn announce(&self, entries: Vec<Entry>) -> (u64, Written) {
-        let entries = entries.into_iter().map(|it| self.audit.stamped(it)).collect();
+        let (mut entries, now) = (entries, self.audit.stamped(Entry::default()));
+        entries.iter_mut().for_each(|it| (it.time, it.broker) = (now.time.clone(), now.broker));
         let mut state = self.audit.lock();
         state.last_number += 1;
         let number = state.last_number;

@@ -3,7 +3,8 @@
 use super::Requests;
 use super::connection::Ticket;
 use ringlog_api::{Context, Plan, PlanContinuation, RequestHeader, audit};
-use ringlog_audit::{AuditLog, Author, Entry, Stream, Written, with_outcome};
+use ringlog_audit::{AuditLog, Author, Entries, Entry, Stream, Written, with_codes, with_outcome};
+use ringlog_io::{TimeSlice, World};
 use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 
@@ -12,9 +13,13 @@ pub(super) fn author_of(header: &RequestHeader) -> Author {
     Author::new(client.principal.as_str(), &client.host, header.client_id.as_deref().unwrap_or_default())
 }
 
+/// A step with more entries is recorded in time slices, so that other clients go on.
+const ENTRIES_AT_ONCE: usize = 100;
+
 /// The changes of one step. If the step is dropped with its connection, their results stay unknown.
 struct OpenChanges {
     log: Rc<dyn AuditLog>,
+    world: World,
     /// The entries of each call.
     entries: Vec<Vec<Entry>>,
     announced: Option<u64>,
@@ -23,22 +28,43 @@ struct OpenChanges {
 impl Drop for OpenChanges {
     fn drop(&mut self) {
         if !self.entries.is_empty() {
-            self.log.write(self.entries.concat(), self.announced);
+            let entries = Box::new(std::mem::take(&mut self.entries).into_iter().flatten());
+            self.write(entries).into_iter().for_each(|written| self.world.spawn(written));
         }
     }
 }
 
 impl OpenChanges {
+    /// `None` if there is nothing to wait for.
+    fn write(&self, mut entries: Entries) -> Option<Written> {
+        let mut next = move || Vec::from_iter(entries.by_ref().take(ENTRIES_AT_ONCE));
+        let (log, world, announced, mut some) =
+            (self.log.clone(), self.world.clone(), self.announced, next());
+        if some.len() < ENTRIES_AT_ONCE {
+            return log.write(some, announced);
+        }
+        Some(Box::pin(async move {
+            let (slice, mut written) = (TimeSlice::begin(&world), None);
+            while !some.is_empty() {
+                written = log.write(std::mem::replace(&mut some, next()), None).or(written);
+                slice.yield_if_over(&world).await;
+            }
+            if let Some(written) = log.write(Vec::new(), announced).or(written) {
+                written.await;
+            }
+        }))
+    }
+
     /// Makes a continuation wait for the lines. `end` gives the entries of a call their results.
     fn before<T: 'static>(
         mut self,
         then: PlanContinuation<T>,
-        end: impl Fn(Vec<Entry>, &T, usize) -> Vec<Entry> + 'static,
+        end: impl Fn(Vec<Entry>, &T, usize) -> Entries + 'static,
     ) -> PlanContinuation<T> {
         Box::new(move |context: &Context<'_>, replies| {
-            let entries = std::mem::take(&mut self.entries).into_iter().enumerate();
-            let ended = entries.flat_map(|(nth, entries)| end(entries, &replies, nth)).collect();
-            match self.log.write(ended, self.announced) {
+            let calls = std::mem::take(&mut self.entries).into_iter().enumerate();
+            let ended = Vec::from_iter(calls.map(|(nth, entries)| end(entries, &replies, nth)));
+            match self.write(Box::new(ended.into_iter().flatten())) {
                 Some(written) => Plan::After(written, Box::new(|context, ()| then(context, replies))),
                 None => then(context, replies),
             }
@@ -46,57 +72,109 @@ impl OpenChanges {
     }
 
     fn around(self, plan: Plan) -> Plan {
-        let ended = |entries: Vec<Entry>, codes: Vec<i16>| {
-            entries.into_iter().map(|it| it.ended(codes.clone())).collect()
-        };
         match plan {
             Plan::Cluster(calls, then) => {
                 Plan::Cluster(calls, self.before(then, |entries, all, nth| with_outcome(entries, &all[nth])))
             }
             Plan::Groups(calls, then) => Plan::Groups(
                 calls,
-                self.before(then, move |it, all, nth| ended(it, audit::group_codes(&all[nth]))),
+                self.before(then, |it, all, nth| with_codes(it, audit::group_codes(&all[nth]))),
             ),
             Plan::Partitions(calls, then) => Plan::Partitions(
                 calls,
-                self.before(then, move |it, all, nth| {
-                    ended(it, vec![audit::partition_code(&all[nth]).code()])
+                self.before(then, |it, all, nth| {
+                    with_codes(it, vec![audit::partition_code(&all[nth]).code()])
                 }),
             ),
             Plan::Shares(calls, then) => Plan::Shares(
                 calls,
-                self.before(then, move |it, all, nth| ended(it, vec![audit::share_code(&all[nth]).code()])),
+                self.before(then, |it, all, nth| with_codes(it, vec![audit::share_code(&all[nth]).code()])),
             ),
             Plan::AlterMirror(request, then) => Plan::AlterMirror(
                 request,
-                self.before(then, move |it, reply, _| ended(it, vec![reply.error_code])),
+                self.before(then, |it, reply, _| with_codes(it, vec![reply.error_code])),
             ),
             Plan::Audit(entries, then) => {
-                Plan::Audit(entries, self.before(then, move |it, (), _| ended(it, Vec::new())))
+                Plan::Audit(entries, self.before(then, |it, (), _| with_codes(it, Vec::new())))
             }
             other => other,
         }
     }
 }
 
+/// Gathers the entries of a step.
+#[derive(Default)]
+struct Gathering {
+    /// The entries of each call so far, and the rest of the last one.
+    calls: Vec<Vec<Entry>>,
+    rest: Option<Entries>,
+    /// Copies of the first changes, which are announced, and the number of the others.
+    rare: Vec<Entry>,
+    further: u64,
+}
+
+impl Gathering {
+    /// Takes some more entries. Returns whether there may be further ones.
+    fn advance(&mut self, requests: &Requests, ticket: &Ticket, plan: &Plan) -> bool {
+        for _ in 0..ENTRIES_AT_ONCE {
+            if let Some((entry, call)) =
+                self.rest.as_mut().and_then(Iterator::next).zip(self.calls.last_mut())
+            {
+                let entry = entry.by(&author_of(&ticket.request));
+                match entry.stream {
+                    Stream::Changes if self.rare.len() < ENTRIES_AT_ONCE => self.rare.push(entry.clone()),
+                    Stream::Changes => self.further += 1,
+                    _ => {}
+                }
+                // Most calls have one entry, and a step can have 40,000 calls.
+                call.reserve_exact(usize::from(call.is_empty()));
+                call.push(entry);
+                continue;
+            }
+            self.rest = audit::entries(&requests.node.view().read(), plan, self.calls.len());
+            if self.rest.is_none() {
+                return false;
+            }
+            self.calls.push(Vec::new());
+        }
+        true
+    }
+
+    /// Returns the step that also writes the results, and what it has to wait for.
+    fn announce(mut self, log: Rc<dyn AuditLog>, world: &World, plan: Plan) -> (Plan, Option<Written>) {
+        if self.calls.iter().all(Vec::is_empty) {
+            return (plan, None);
+        }
+        if let Some(Entry { author, action, .. }) = self.rare.last().filter(|_| self.further > 0) {
+            let others = Entry::change(action, "", ringlog_audit::Value::Null).by(author);
+            self.rare.push(Entry { count: Some(self.further), ..others });
+        }
+        let (announced, written) = (!self.rare.is_empty()).then(|| log.announce(self.rare)).unzip();
+        (OpenChanges { log, world: world.clone(), entries: self.calls, announced }.around(plan), written)
+    }
+}
+
 impl Requests {
     /// Performs a step for which `audit::may_change` holds.
     pub(super) fn perform_change(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
-        let Some(log) = self.node.audit_log() else { return self.perform_step(ticket, plan, out) };
-        let mut entries = audit::entries(&self.node.view().read(), &plan);
-        if entries.iter().all(Vec::is_empty) {
-            return self.perform_step(ticket, plan, out);
+        let Some(log) = self.node.audit_log().cloned() else { return self.perform_step(ticket, plan, out) };
+        let mut gathering = Gathering::default();
+        let mut has_more = gathering.advance(self, &ticket, &plan);
+        if !has_more && gathering.rare.is_empty() {
+            return self.perform_step(ticket, gathering.announce(log, self.node.world(), plan).0, out);
         }
-        let author = author_of(&ticket.request);
-        entries.iter_mut().flatten().for_each(|it| *it = std::mem::take(it).by(&author));
-        let rare: Vec<_> =
-            entries.iter().flatten().filter(|it| it.stream == Stream::Changes).cloned().collect();
-        let (announced, written) = (!rare.is_empty()).then(|| log.announce(rare)).unzip();
-        let plan = OpenChanges { log: log.clone(), entries, announced }.around(plan);
-        let Some(written) = written else { return self.perform_step(ticket, plan, out) };
         let this = self.clone();
         self.tasks.spawn(self.node.world(), async move {
-            written.await;
+            let world = this.node.world();
+            let slice = TimeSlice::begin(world);
+            while has_more {
+                slice.yield_if_over(world).await;
+                has_more = gathering.advance(&this, &ticket, &plan);
+            }
+            let (plan, written) = gathering.announce(log, world, plan);
+            if let Some(written) = written {
+                written.await;
+            }
             this.node.with_outbox(|out| this.perform_step(ticket, plan, out));
         });
         false
