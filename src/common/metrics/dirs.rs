@@ -12,8 +12,8 @@ use super::families::{
 };
 use super::table::Decimal;
 use super::text::MetricsText;
-use ringlog_base::{ShardId, SortedMap, TopicId};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use ringlog_base::{ShardId, SharedRate, SortedMap, TopicId};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -159,8 +159,8 @@ pub struct LogDirs {
     wishes: Mutex<SortedMap<(String, i32), usize>>,
     /// The number of each topic's replicas in each directory. A shard may have only one of them, so no shard can count them.
     topic_replicas: Mutex<SortedMap<TopicId, Vec<u64>>>,
-    /// The time until which the moves of all shards have used up the operator's limit, in µs of the monotonic clock.
-    moves_paid_until: AtomicU64,
+    /// The operator's limit on the moves of all shards.
+    move_rate: SharedRate,
 }
 
 impl LogDirs {
@@ -173,13 +173,13 @@ impl LogDirs {
             usable_bytes: AtomicI64::new(-1),
             shares: (0..shards).map(|_| DirShare::default()).collect(),
         };
-        let (wishes, topic_replicas, moves_paid_until) = Default::default();
+        let (wishes, topic_replicas, move_rate) = Default::default();
         Arc::new(LogDirs {
             dirs: paths.iter().map(dir).collect(),
             absence,
             wishes,
             topic_replicas,
-            moves_paid_until,
+            move_rate,
         })
     }
 
@@ -230,22 +230,9 @@ impl LogDirs {
             .unwrap_or((-1, -1))
     }
 
-    /// The time from which the limit for moves allows more bytes.
     #[must_use]
-    pub fn moves_paid_until(&self) -> Duration {
-        Duration::from_micros(self.moves_paid_until.load(Ordering::Relaxed))
-    }
-
-    /// Counts bytes that a move has copied against a limit in bytes per second.
-    pub fn charge_moves(&self, bytes: usize, rate: u64, now: Duration) {
-        let paid_until = &self.moves_paid_until;
-        paid_until.fetch_max(u64::try_from(now.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
-        paid_until.fetch_add(bytes as u64 * 1_000_000 / rate.max(1), Ordering::Relaxed);
-    }
-
-    /// Forgets what moves have taken of an earlier limit.
-    pub fn reset_move_limit(&self) {
-        self.moves_paid_until.store(0, Ordering::Relaxed);
+    pub fn move_rate(&self) -> &SharedRate {
+        &self.move_rate
     }
 
     /// Lets `change` read and change the number of a topic's replicas in each directory. Other shards wait meanwhile, so

@@ -147,7 +147,7 @@ impl Moves {
 
     pub(super) fn set_rate(&self, bytes_per_second: Option<u64>) {
         if self.bytes_per_second.replace(bytes_per_second) != bytes_per_second {
-            self.dirs.reset_move_limit();
+            self.dirs.move_rate().reset();
             self.changed.notify();
         }
     }
@@ -155,13 +155,13 @@ impl Moves {
     /// Counts copied bytes against the limit.
     pub(super) fn charge(&self, bytes: usize, now: Duration) {
         if let Some(rate) = self.bytes_per_second.get() {
-            self.dirs.charge_moves(bytes, rate, now);
+            self.dirs.move_rate().charge(now, Duration::from_micros(bytes as u64 * 1_000_000 / rate.max(1)));
         }
     }
 
     /// The time from which the limit allows more bytes.
     pub(super) fn paid_until(&self) -> Duration {
-        self.dirs.moves_paid_until()
+        self.dirs.move_rate().paid_until()
     }
 
     pub(super) fn begin_stop(&self) {

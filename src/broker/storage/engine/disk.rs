@@ -3,6 +3,7 @@
 use super::owner::StorageEvent;
 use super::shared::Engine;
 use crate::turns::{Turn, Turns};
+use ringlog_base::SharedRate;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler, Traffic};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -40,8 +41,8 @@ pub struct SharedDisk {
     long_compactions: Turns,
     /// The queue for moves that have this disk as their source or target.
     copies: Turns,
-    /// The time until which the scrubbers of all shards have used up their rate, in µs of the monotonic clock.
-    scrubbed_until: Arc<AtomicU64>,
+    /// The limit on the scrubbers of all shards.
+    scrub_rate: Arc<SharedRate>,
 }
 
 impl SharedDisk {
@@ -52,7 +53,7 @@ impl SharedDisk {
             compactions: Turns::new(COMPACTIONS_MAX),
             long_compactions: Turns::new(1),
             copies: Turns::new(COPIES_MAX),
-            scrubbed_until: Arc::default(),
+            scrub_rate: Arc::default(),
         }
     }
 
@@ -112,12 +113,8 @@ impl DiskState {
         self.shared.copies.join()
     }
 
-    /// Takes time of the scrubbers' common rate for a step that began at `began`. Returns when the next step may begin.
-    pub(super) fn pay_scrubbing(&self, began: Duration, time: Duration) -> Duration {
-        let (until, us) =
-            (&self.shared.scrubbed_until, |it: Duration| u64::try_from(it.as_micros()).unwrap_or(u64::MAX));
-        until.fetch_max(us(began), Ordering::Relaxed);
-        Duration::from_micros(until.fetch_add(us(time), Ordering::Relaxed)) + time
+    pub(super) fn scrub_rate(&self) -> &SharedRate {
+        &self.shared.scrub_rate
     }
 
     pub(super) fn total_bytes(&self) -> i64 {

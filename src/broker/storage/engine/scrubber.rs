@@ -117,7 +117,7 @@ impl Scrubber {
         let world = &self.engine.world;
         let cost_bytes = (bytes as u64).max(u64::from(reads) * READ_COST_BYTES);
         let at_rate = Duration::from_nanos(cost_bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
-        let turn = self.engine.disk.pay_scrubbing(*began, at_rate);
+        let turn = self.engine.disk.scrub_rate().charge(*began, at_rate);
         let share = self.engine.pause_after(Background::Scrubbing, bytes, reads, *began);
         world.sleep(turn.saturating_sub(world.mono()).max(share.min(PAUSE_MIN))).await;
         *began = world.mono();
