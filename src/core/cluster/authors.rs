@@ -1,7 +1,7 @@
 //! Which user stands behind some of the metadata. Only users with limited rights are recorded: they get shares of the common
 //! limits, and the broker does for them only what they may do themselves (`docs/security.md`).
 
-use crate::{ClusterState, MetadataRecord};
+use crate::{ClusterState, Command, ConfigTarget, MetadataRecord, is_internal_topic};
 use ringlog_base::{SortedMap, TopicId};
 use ringlog_wire::Str;
 
@@ -77,6 +77,23 @@ impl Authors {
     pub(crate) fn records(&self) -> impl Iterator<Item = MetadataRecord> {
         let all = self.all.clone().into_iter();
         all.map(|(subject, (author, amount))| MetadataRecord::Author { subject, author, amount })
+    }
+}
+
+impl Command {
+    /// Wraps the command in `ForUser` if it creates something that can have an author.
+    #[must_use]
+    pub fn authored_by(self, author: &Author) -> Command {
+        match &self {
+            Command::CreateTopic { topic, .. } if is_internal_topic(&topic.name) => self,
+            Command::CreateTopic { .. }
+            | Command::AddPartitions { .. }
+            | Command::SetConfigs { target: ConfigTarget::Group(_), .. }
+            | Command::EditConfigs { target: ConfigTarget::Group(_), .. } => {
+                Command::ForUser { author: author.clone(), command: Box::new(self) }
+            }
+            _ => self,
+        }
     }
 }
 

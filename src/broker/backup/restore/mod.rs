@@ -190,11 +190,12 @@ pub fn commands(
                 Command::EditConfigs { target: ConfigTarget::Brokers, edits }
             }
             MetadataRecord::GroupConfigs { group, configs } => {
-                let author = old.author_of_letters(&group).cloned();
+                let author = old.author_of_letters(&group);
                 let command = Command::SetConfigs { target: ConfigTarget::Group(group), configs };
-                author
-                    .into_iter()
-                    .fold(command, |it, author| Command::ForUser { author, command: Box::new(it) })
+                match author {
+                    Some(author) => command.authored_by(author),
+                    None => command,
+                }
             }
             MetadataRecord::UserCredential { name, credential } => {
                 Command::AlterUser { name, change: CredentialChange::Set(credential) }

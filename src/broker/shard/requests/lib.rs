@@ -47,11 +47,12 @@ use ringlog_base::Origin;
 use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::memory::Allowance;
 use ringlog_base::memory::PoolKind;
-use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_cluster::{Author, Command, CommandOutcome, MetadataVersion};
 use ringlog_group::call::GroupOp;
 use ringlog_io::TimeSlice;
 use ringlog_metrics::{DisconnectReason, RequestHistograms, Stage};
 use ringlog_replica::call::PartitionCall;
+use ringlog_security::acl::Authorizer;
 use ringlog_shard_context::mesh::BufferedMesh;
 use ringlog_shard_context::message::{FromAnswer, ToMirrors, ToPartitions, ToRequests};
 use ringlog_shard_context::node::NodeContext;
@@ -342,13 +343,26 @@ impl Requests {
         self.perform(ticket, plan, out);
     }
 
+    /// The client as the author of its commands. `None` if its rights are unlimited, or if the cluster's version is too old.
+    fn limited_author(&self, ticket: &Ticket) -> Option<Author> {
+        let (settings, view) = (self.node.conf().authorizer.as_ref()?, self.node.view().read());
+        let (principal, host) = (&ticket.request.client.principal, &ticket.request.client.host);
+        let authorizer = Authorizer { settings, acls: view.acls(), principal, host };
+        (!authorizer.is_administrator() && view.metadata_version() >= MetadataVersion::V0_5)
+            .then(|| Author { user: principal.as_str().into(), host: host.clone() })
+    }
+
     fn command(
         self: &Rc<Self>,
         ticket: Ticket,
         commands: Vec<Command>,
         then: PlanContinuation<Vec<CommandOutcome>>,
     ) {
-        let (this, commands) = (self.clone(), self.with_author(&ticket, commands));
+        let commands = match self.limited_author(&ticket) {
+            Some(author) => commands.into_iter().map(|it| it.authored_by(&author)).collect(),
+            None => commands,
+        };
+        let this = self.clone();
         self.tasks.spawn(self.node.world(), async move {
             let outcomes = command_in_steps(&this.node, commands).await;
             this.resume_in_turn(ticket, then, outcomes).await;

@@ -9,10 +9,8 @@ use futures_lite::future::{or, poll_once};
 use ringlog_api::PlanContinuation;
 use ringlog_base::memory::poll_for_memory;
 use ringlog_base::{ErrorCode, Permit};
-use ringlog_cluster::{Author, ConfigTarget, MetadataVersion, is_internal_topic};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::World;
-use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use std::cell::OnceCell;
@@ -46,31 +44,6 @@ pub(super) enum Awaited {
 type Continuation = Box<dyn FnOnce(&Rc<Requests>, Ticket, &mut Outbox)>;
 
 impl Requests {
-    /// Names the user in the commands that make lasting state, unless that user could grant itself any right.
-    pub(super) fn with_author(&self, ticket: &Ticket, commands: Vec<Command>) -> Vec<Command> {
-        let (view, client) = (self.node.view().read(), &ticket.request.client);
-        let is_limited = self.node.conf().authorizer.as_ref().is_some_and(|settings| {
-            let it =
-                Authorizer { settings, acls: view.acls(), principal: &client.principal, host: &client.host };
-            !it.allows(AclOperation::Alter, ResourceType::Cluster, CLUSTER_NAME)
-        });
-        if !is_limited || view.metadata_version() < MetadataVersion::V0_5 {
-            return commands;
-        }
-        let author = Author { user: client.principal.as_str().into(), host: client.host.clone() };
-        let named = |command| match &command {
-            Command::CreateTopic { topic, .. } if is_internal_topic(&topic.name) => command,
-            Command::CreateTopic { .. }
-            | Command::AddPartitions { .. }
-            | Command::SetConfigs { target: ConfigTarget::Group(_), .. }
-            | Command::EditConfigs { target: ConfigTarget::Group(_), .. } => {
-                Command::ForUser { author: author.clone(), command: Box::new(command) }
-            }
-            _ => command,
-        };
-        commands.into_iter().map(named).collect()
-    }
-
     /// Continues a request in a task, when it is the connection's turn. The connection's next request waits until then,
     /// so batches keep their order.
     pub(super) fn pause(self: &Rc<Self>, ticket: Ticket, awaited: Awaited, then: Continuation) {

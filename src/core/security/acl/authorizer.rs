@@ -1,6 +1,6 @@
 //! Decides what a client may do, by the rules of Apache Kafka's `StandardAuthorizer`.
 
-use super::binding::ALL_CLIENTS;
+use super::binding::{ALL_CLIENTS, CLUSTER_NAME};
 use super::index::{AclIndex, AclRule, AclRules, Patterns, TypeAcls};
 use super::types::{AclOperation, PatternType, Permission, ResourceType};
 use crate::Principal;
@@ -34,6 +34,12 @@ impl Authorizer<'_> {
             }
         }
         is_allowed || self.settings.allow_without_acls && acls.numbers.matching(name).next().is_none()
+    }
+
+    /// Whether the client may change ACLs, and so could give itself any right.
+    #[must_use]
+    pub fn is_administrator(&self) -> bool {
+        self.allows(AclOperation::Alter, ResourceType::Cluster, CLUSTER_NAME)
     }
 
     /// Whether the client may perform an operation on at least one resource of a type, whether or not that exists. The

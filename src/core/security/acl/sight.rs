@@ -18,14 +18,14 @@ struct Rights {
 pub struct Sight(Option<Arc<Rights>>);
 
 impl Sight {
-    /// A user with Alter on the cluster sees everything, because it could grant itself that.
+    /// Administrators see everything, because they could give themselves any right.
     #[must_use]
     pub fn of(user: &Authorizer<'_>) -> Self {
         let Authorizer { settings, acls: all, principal, host } = *user;
-        let of_cluster = |operation| user.allows(operation, ResourceType::Cluster, CLUSTER_NAME);
+        let describes_cluster = || user.allows(AclOperation::Describe, ResourceType::Cluster, CLUSTER_NAME);
         let named = [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId];
         let describes_all = || named.into_iter().all(|it| user.allows_all(AclOperation::Describe, it));
-        if of_cluster(AclOperation::Alter) || of_cluster(AclOperation::Describe) && describes_all() {
+        if user.is_administrator() || describes_cluster() && describes_all() {
             return Sight::default();
         }
         // The ACLs of others matter only if they end the access that everybody has without any.
