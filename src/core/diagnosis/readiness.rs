@@ -5,8 +5,11 @@
 use ringlog_metrics::condition::Condition;
 
 /// Why a condition keeps the node `id`, which reports it, from being ready: a stable name for scripts, and a text.
+/// The text names partitions only with `shows_names`.
 #[must_use]
-pub fn unready_reason(id: i32, condition: &Condition) -> Option<(&'static str, String)> {
+pub fn unready_reason(id: i32, condition: &Condition, shows_names: bool) -> Option<(&'static str, String)> {
+    let with_names =
+        |what: &str, partitions| if shows_names { format!("{what}: {partitions}") } else { what.to_owned() };
     let (name, text) = match condition {
         Condition::NoController { .. } => (
             "no_controller",
@@ -46,13 +49,30 @@ pub fn unready_reason(id: i32, condition: &Condition) -> Option<(&'static str, S
         }
         Condition::Leaderless(partitions) => {
             let what = "partitions with a copy on this broker have no leader, and wait for a broker with all records";
-            return Some(("leaderless", format!("{what}: {partitions}")));
+            return Some(("leaderless", with_names(what, partitions)));
         }
         Condition::CatchingUp(partitions) => {
             let what = "copies on this broker aren't in sync";
-            return Some(("catching_up", format!("{what}: {partitions}")));
+            return Some(("catching_up", with_names(what, partitions)));
         }
         _ => return None,
     };
     Some((name, text.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_metrics::condition::PartitionNames;
+
+    #[test]
+    fn partitions_are_named_only_for_those_who_may_see_them() {
+        let list = PartitionNames { count: 1, first: vec!["payroll-0".to_owned()] };
+        for condition in [Condition::Leaderless(list.clone()), Condition::CatchingUp(list)] {
+            for shows_names in [false, true] {
+                let (_, text) = unready_reason(1, &condition, shows_names).unwrap();
+                assert_eq!(text.contains("payroll"), shows_names, "{text}");
+            }
+        }
+    }
 }

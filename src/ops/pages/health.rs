@@ -14,14 +14,7 @@ pub(crate) fn live() -> Page {
 
 /// Whether this node does its whole part: the others reach it, and all its replicas are in sync.
 pub(crate) fn ready(node: &dyn NodeHandle, shows_names: bool) -> Page {
-    let mut missing = missing(&node.ask(&Query::Conditions));
-    // The names of partitions follow a colon.
-    for it in missing
-        .iter_mut()
-        .filter(|it| !shows_names && (it["reason"] == "leaderless" || it["reason"] == "catching_up"))
-    {
-        it["text"] = it["text"].as_str().and_then(|text| text.split(": ").next()).into();
-    }
+    let missing = missing(&node.ask(&Query::Conditions), shows_names);
     let is_ready = missing.is_empty();
     let page = Page::json(format!("{}\n", json!({ "ready": is_ready, "missing": missing })));
     if is_ready { page } else { page.unavailable() }
@@ -67,14 +60,15 @@ fn stop_verdict(node: &dyn NodeHandle, shows_names: bool) -> Result<StopVerdict,
 
 /// Lists the distinct reasons why the node isn't ready. The first shard must have answered, because only that shard
 /// knows the reasons that concern the whole node.
-fn missing(answers: &[Answer]) -> Vec<Value> {
+fn missing(answers: &[Answer], shows_names: bool) -> Vec<Value> {
     if !matches!(answers.first(), Some(Answer::Conditions(_))) {
         return vec![json!({ "reason": "starting", "text": "this node is starting, or too busy to answer" })];
     }
     let mut missing = Vec::new();
     for answer in answers {
         let Answer::Conditions(shard) = answer else { continue };
-        for (reason, text) in shard.list.iter().filter_map(|condition| unready_reason(shard.node, condition))
+        for (reason, text) in
+            shard.list.iter().filter_map(|condition| unready_reason(shard.node, condition, shows_names))
         {
             let reason = json!({ "reason": reason, "text": text });
             if !missing.contains(&reason) {
@@ -106,10 +100,10 @@ mod tests {
     fn only_a_node_s_own_conditions_keep_it_from_being_ready() {
         let answer = |list: &[Condition]| Answer::Conditions(NodeConditions { node: 1, list: list.to_vec() });
         let closed = |broker| Condition::PortClosed { broker, address: "h:1".to_owned() };
-        assert!(missing(&[answer(&[closed(2), Condition::Maintenance]), Answer::NotYet]).is_empty());
-        assert_eq!(missing(&[answer(&[closed(1)])])[0]["reason"], "peer_port_closed");
-        assert_eq!(missing(&[Answer::NotYet, answer(&[])])[0]["reason"], "starting");
-        let found = missing(&[1, 2].map(|partitions| answer(&[Condition::NoRoom { partitions }])));
+        assert!(missing(&[answer(&[closed(2), Condition::Maintenance]), Answer::NotYet], true).is_empty());
+        assert_eq!(missing(&[answer(&[closed(1)])], true)[0]["reason"], "peer_port_closed");
+        assert_eq!(missing(&[Answer::NotYet, answer(&[])], true)[0]["reason"], "starting");
+        let found = missing(&[1, 2].map(|partitions| answer(&[Condition::NoRoom { partitions }])), true);
         assert_eq!((found.len(), &found[0]["reason"]), (1, &json!("no_room")));
     }
 }
