@@ -43,11 +43,12 @@ impl Opening {
 /// A message for the operator.
 pub(super) async fn prepare(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -> Result<(), String> {
     if shard.is_first() {
-        if shard.declare_users().is_none() {
+        let declaration = shard.declare_users();
+        if declaration.is_none() {
             world.spawn(declare_after_upgrade(conf.clone(), shard.clone(), world.clone()));
         }
         let execute = async |(setting, command)| execute(conf, shard, world, setting, command).await;
-        join_all(commands(conf, shard, world).into_iter().map(execute))
+        join_all(commands(conf, shard, world, declaration.unwrap_or_default()).into_iter().map(execute))
             .await
             .into_iter()
             .collect::<Result<(), _>>()?;
@@ -73,7 +74,12 @@ async fn declare_after_upgrade(conf: BrokerConf, shard: Shard, world: RtWorld) {
 }
 
 /// Each command with the setting that asks for it.
-fn commands(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -> Vec<(&'static str, Command)> {
+fn commands(
+    conf: &BrokerConf,
+    shard: &Shard,
+    world: &RtWorld,
+    declaration: Vec<Command>,
+) -> Vec<(&'static str, Command)> {
     let (initial, id) = (&conf.initial, || TopicId::from_random(world.random(), world.random()));
     let mut all = Vec::new();
     if initial.has_coordinators {
@@ -85,7 +91,7 @@ fn commands(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -> Vec<(&'static 
                 .map(|it| ("initial.coordinators", it)),
         );
     }
-    all.extend(shard.declare_users().into_iter().flatten().map(|it| ("initial.users", it)));
+    all.extend(declaration.into_iter().map(|it| ("initial.users", it)));
     for user in &initial.users {
         let commands = ScramMechanism::ALL.map(|mechanism| set_password(shard, user, mechanism));
         all.extend(commands.into_iter().flatten().map(|it| ("initial.users", it)));

@@ -68,6 +68,7 @@ impl Node {
         let pools = conf.memory.new_pools();
         let metrics = Registry::new(shards).with_pools(pools.clone()).with_dirs(dirs.state.clone());
         let mut rt = runtime_conf(&conf, shards, &paths, &metrics);
+        rt.owners = owners;
         rt.receive_memory = pools.of(PoolKind::Requests).clone();
         (rt.peer_tls, rt.dir_states) = (peer_tls.flatten(), Some(dirs.state.clone()));
         let ctx = Arc::new(ShardContext {
@@ -198,7 +199,6 @@ fn end(ctx: &ShardContext, dirs: &NodeDirs, ends: Vec<Result<ShardEnd, String>>)
 
 fn runtime_conf(conf: &BrokerConf, shards: u16, dirs: &[PathBuf], metrics: &Registry) -> RtConf {
     let mut rt = RtConf::new(shards, &dirs[0]);
-    rt.owners = owner_count(conf);
     rt.more_dirs = dirs[1..].to_vec();
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
     rt.spin = conf.spin;

@@ -29,9 +29,9 @@ pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String
     let is_default = layers.value("memory.bytes").0.parse() == Ok(0u64);
     let mut conf = BrokerConf::check(layers, default_bytes())?;
     if conf.shards == 0 {
+        let (owners, files_max) = (owner_count(&conf), descriptors_max() / 2);
         let by_files = (2..=shard_count(&conf)).take_while(|shards| {
-            descriptors_needed(*shards, owner_count(&conf).min(*shards), conf.log_dirs.len())
-                <= descriptors_max() / 2
+            descriptors_needed(*shards, owners.min(*shards), conf.log_dirs.len()) <= files_max
         });
         conf.shards = by_files.last().unwrap_or(1).min(default_shards_max(&conf, ram_bytes()));
     }
