@@ -107,7 +107,7 @@ impl Audit {
         }
     }
 
-    fn after_counts(&self, then: Box<dyn FnOnce(&files::AuditFiles) + Send>) {
+    fn after_counts(&self, then: Waiter) {
         let mut state = self.lock();
         self.take_counts(&mut state, true);
         state.work.waiting.push(then);
@@ -139,8 +139,7 @@ impl ShardAudit {
 
 impl AuditLog for ShardAudit {
     fn announce(&self, entries: Vec<Entry>) -> (u64, Written) {
-        let (mut entries, now) = (entries, self.audit.stamped(Entry::default()));
-        entries.iter_mut().for_each(|it| (it.time, it.broker) = (now.time.clone(), now.broker));
+        let entries = entries.into_iter().map(|it| self.audit.stamped(it)).collect();
         let mut state = self.audit.lock();
         state.last_number += 1;
         let number = state.last_number;

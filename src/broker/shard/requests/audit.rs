@@ -105,24 +105,27 @@ impl OpenChanges {
 /// Gathers the entries of a step.
 #[derive(Default)]
 struct Gathering {
+    author: Author,
     /// The entries of each call so far, and the rest of the last one.
     calls: Vec<Vec<Entry>>,
     rest: Option<Entries>,
     /// Copies of the first changes, which are announced, and the number of the others.
-    rare: Vec<Entry>,
+    to_announce: Vec<Entry>,
     further: u64,
 }
 
 impl Gathering {
     /// Takes some more entries. Returns whether there may be further ones.
-    fn advance(&mut self, requests: &Requests, ticket: &Ticket, plan: &Plan) -> bool {
+    fn advance(&mut self, requests: &Requests, plan: &Plan) -> bool {
         for _ in 0..ENTRIES_AT_ONCE {
             if let Some((entry, call)) =
                 self.rest.as_mut().and_then(Iterator::next).zip(self.calls.last_mut())
             {
-                let entry = entry.by(&author_of(&ticket.request));
+                let entry = entry.by(&self.author);
                 match entry.stream {
-                    Stream::Changes if self.rare.len() < ENTRIES_AT_ONCE => self.rare.push(entry.clone()),
+                    Stream::Changes if self.to_announce.len() < ENTRIES_AT_ONCE => {
+                        self.to_announce.push(entry.clone())
+                    }
                     Stream::Changes => self.further += 1,
                     _ => {}
                 }
@@ -145,11 +148,12 @@ impl Gathering {
         if self.calls.iter().all(Vec::is_empty) {
             return (plan, None);
         }
-        if let Some(Entry { author, action, .. }) = self.rare.last().filter(|_| self.further > 0) {
+        if let Some(Entry { author, action, .. }) = self.to_announce.last().filter(|_| self.further > 0) {
             let others = Entry::change(action, "", ringlog_audit::Value::Null).by(author);
-            self.rare.push(Entry { count: Some(self.further), ..others });
+            self.to_announce.push(Entry { count: Some(self.further), ..others });
         }
-        let (announced, written) = (!self.rare.is_empty()).then(|| log.announce(self.rare)).unzip();
+        let (announced, written) =
+            (!self.to_announce.is_empty()).then(|| log.announce(self.to_announce)).unzip();
         (OpenChanges { log, world: world.clone(), entries: self.calls, announced }.around(plan), written)
     }
 }
@@ -158,9 +162,9 @@ impl Requests {
     /// Performs a step for which `audit::may_change` holds.
     pub(super) fn perform_change(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
         let Some(log) = self.node.audit_log().cloned() else { return self.perform_step(ticket, plan, out) };
-        let mut gathering = Gathering::default();
-        let mut has_more = gathering.advance(self, &ticket, &plan);
-        if !has_more && gathering.rare.is_empty() {
+        let mut gathering = Gathering { author: author_of(&ticket.request), ..Gathering::default() };
+        let mut has_more = gathering.advance(self, &plan);
+        if !has_more && gathering.to_announce.is_empty() {
             return self.perform_step(ticket, gathering.announce(log, self.node.world(), plan).0, out);
         }
         let this = self.clone();
@@ -169,7 +173,7 @@ impl Requests {
             let slice = TimeSlice::begin(world);
             while has_more {
                 slice.yield_if_over(world).await;
-                has_more = gathering.advance(&this, &ticket, &plan);
+                has_more = gathering.advance(&this, &plan);
             }
             let (plan, written) = gathering.announce(log, world, plan);
             if let Some(written) = written {
