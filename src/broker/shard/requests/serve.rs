@@ -62,8 +62,6 @@ struct Receiver<'a> {
     /// Whether the last request that has started wasn't a Produce request.
     runs_alone: bool,
     has_turn: bool,
-    /// The client has produced or fetched on this connection.
-    is_busy: bool,
     /// The first place in the line of the user's requests that wait for memory.
     place: Option<Permit>,
     /// The client as it was when the connection was last billed to a user.
@@ -199,8 +197,7 @@ impl Receiver<'_> {
         let (requests, connection) = (self.requests, self.connection);
         let Received { bytes, kind, times } = self.frame.take().expect("only a frame is started");
         let is_setup = bytes.starts_with(&API_VERSIONS) || !connection.identity().is_known();
-        if !self.is_busy && WITH_RECORDS.iter().any(|key| bytes.starts_with(key)) {
-            self.is_busy = true;
+        if WITH_RECORDS.iter().any(|key| bytes.starts_with(key)) {
             self.reader.set_busy();
         }
         let world = requests.node.world();
@@ -230,7 +227,7 @@ impl Requests {
             self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
             let end = match self.quotas.admits(&connection) {
                 true => {
-                    let (frame, runs_alone, has_turn, is_busy, place, billed, sent) = Default::default();
+                    let (frame, runs_alone, has_turn, place, billed, sent) = Default::default();
                     let (requests, connection) = (&self, &connection);
                     let receiver = Receiver {
                         requests,
@@ -239,7 +236,6 @@ impl Requests {
                         frame,
                         runs_alone,
                         has_turn,
-                        is_busy,
                         place,
                         billed,
                         sent,
