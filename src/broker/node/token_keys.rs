@@ -3,10 +3,6 @@
 //!
 //! All shards use the same keys. New keys are swapped in through an atomic pointer, without a lock, and apply to the
 //! next login on every connection.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "no shard runs this: it is done at the start, and by a thread"
-)]
 
 use super::{file_checks, key_server};
 use arc_swap::ArcSwap;
@@ -47,9 +43,7 @@ impl KeyFile {
 }
 
 fn read(path: &str) -> Result<Vec<u8>, String> {
-    std::fs::read(path)
-        .map(|bytes| ringlog_conf::text::decode(&bytes).as_bytes().to_vec())
-        .map_err(|error| format!("{path}: {error}"))
+    ringlog_rt::read_text(path).map(String::into_bytes).map_err(|error| format!("{path}: {error}"))
 }
 
 /// Reads the keys of all listeners that accept bearer tokens. From now on, changed files are read again. If a new file
@@ -100,6 +94,7 @@ fn check((file, verifier): &mut (KeyFile, Arc<ArcSwap<TokenVerifier>>)) {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests write key files")]
 mod tests {
     use super::*;
     use std::time::Duration;

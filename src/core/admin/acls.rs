@@ -50,17 +50,16 @@ impl Acl {
             return Err(format!("the host must be an IP address, a range or *, not {}", self.host));
         }
         let (name, is_topic) = (&self.pattern.name, self.pattern.resource_type == ResourceType::Topic.code());
-        let is_wildcard = name == "*" && self.pattern.pattern_type == PatternType::Literal.code();
-        match () {
-            () if is_wildcard => Ok(self),
-            () if name.ends_with('*') => Err(format!("{name} is no pattern; use a prefix without the *")),
-            () if is_topic
-                && name.contains(|it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it)) =>
-            {
-                Err(format!("no topic can have the name {name}"))
-            }
-            () => Ok(self),
+        if name == "*" && self.pattern.pattern_type == PatternType::Literal.code() {
+            return Ok(self);
         }
+        if name.ends_with('*') {
+            return Err(format!("{name} is no pattern; use a prefix without the *"));
+        }
+        if is_topic && name.contains(|it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it)) {
+            return Err(format!("no topic can have the name {name}"));
+        }
+        Ok(self)
     }
 
     /// The principal, permission, operation, resource type, resource name, pattern type and host.

@@ -248,19 +248,18 @@ impl Background {
         }
         let authorizer =
             Authorizer { settings, acls: view.acls(), principal: &Principal::from_text(user.clone()), host };
-        let needs = [(AclOperation::Read, "read", source), (AclOperation::Write, "write", target)];
-        match needs
-            .into_iter()
-            .find(|(operation, _, topic)| !authorizer.allows(*operation, ResourceType::Topic, topic))
+        for (operation, verb, topic) in
+            [(AclOperation::Read, "read", source), (AclOperation::Write, "write", target)]
         {
-            None => Ok(()),
-            Some((_, verb, topic)) => Err(LetterProblem::Other {
-                why: format!(
+            if !authorizer.allows(operation, ResourceType::Topic, topic) {
+                let why = format!(
                     "{user} has configured them, and may not {verb} {topic}; grant that, or have another user set \
                      {LETTER_TOPIC_KEY}"
-                ),
-            }),
+                );
+                return Err(LetterProblem::Other { why });
+            }
         }
+        Ok(())
     }
 
     /// Keeps the reason of a failure for operators, and pauses. A success ends the problem.

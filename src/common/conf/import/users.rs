@@ -72,22 +72,26 @@ impl<'a> Import<'a> {
         all
     }
 
-    /// The names of the listeners with SASL, each with whether it has PLAIN.
-    fn sasl_listeners(&self) -> Vec<(String, bool)> {
+    /// The names of the listeners that offer SASL with PLAIN.
+    fn plain_listeners(&self) -> Vec<String> {
         let listeners = parts(self.settings.get("listeners").map_or("", String::as_str));
         let names = listeners.filter_map(|it| Some(it.split_once("://")?.0));
-        let with_plain = |name: &str| {
+        let has_plain = |name: &&str| {
             let own = self.peek(&format!("{LISTENER_PREFIX}{}.sasl.enabled.mechanisms", name.to_lowercase()));
             let mechanisms = own.or(self.peek("sasl.enabled.mechanisms")).unwrap_or("PLAIN");
-            (name.to_owned(), parts(mechanisms).any(|it| it.eq_ignore_ascii_case("PLAIN")))
+            parts(mechanisms).any(|it| it.eq_ignore_ascii_case("PLAIN"))
         };
-        names.filter(|it| self.protocol(it).is_some_and(SecurityProtocol::has_sasl)).map(with_plain).collect()
+        names
+            .filter(|it| self.protocol(it).is_some_and(SecurityProtocol::has_sasl))
+            .filter(has_plain)
+            .map(str::to_owned)
+            .collect()
     }
 
     pub(super) fn users(&mut self, read: ReadFile<'_>) {
-        let (all, listeners) = (self.declarations(read), self.sasl_listeners());
+        let (all, listeners) = (self.declarations(read), self.plain_listeners());
         let mut users = Vec::new();
-        for (listener, _) in listeners.iter().filter(|(_, has_plain)| *has_plain) {
+        for listener in &listeners {
             let find = |wanted| all.iter().find(|it| it.module.name == PLAIN_MODULE && it.listener == wanted);
             let Some(Declaration { module, .. }) = find(Some(listener.to_lowercase())).or_else(|| find(None))
             else {
