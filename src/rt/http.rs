@@ -25,7 +25,7 @@ pub struct PageLogin {
     pub tls: Option<TlsClientConfig>,
     /// The value of the header `Authorization`.
     pub authorization: Option<String>,
-    /// Without TLS, the header is sent only to this machine, because the login's mechanism never reveals its password.
+    /// Set for SCRAM, which normally never sends the password. Without TLS, the header is then sent only over loopback.
     pub is_secret: bool,
 }
 

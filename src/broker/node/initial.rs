@@ -60,7 +60,8 @@ pub(super) async fn prepare(conf: &BrokerConf, shard: &Shard, world: &RtWorld) -
     Ok(())
 }
 
-/// Declares the users as soon as the cluster's version is raised. Otherwise the next start couldn't tell which have left the list.
+/// Declares the users as soon as the metadata version allows it. The next start needs this list to see which users were
+/// removed from the configuration.
 async fn declare_after_upgrade(conf: BrokerConf, shard: Shard, world: RtWorld) {
     loop {
         world.sleep(RETRY_PAUSE).await;

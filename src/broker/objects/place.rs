@@ -218,7 +218,8 @@ fn create_private(folder: &std::path::Path) -> std::io::Result<()> {
     std::fs::File::open(parent)?.sync_all()
 }
 
-/// The place itself may be a mount point that the broker doesn't own, so each of its folders is private.
+/// Removes other users' access to a subfolder. The store's root may be a mount point whose mode the broker can't
+/// change.
 fn close_to_others(folder: &std::path::Path) {
     if let Some(mode) =
         folder.metadata().ok().map(|it| it.permissions().mode()).filter(|mode| mode & 0o007 != 0)

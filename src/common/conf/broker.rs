@@ -215,7 +215,7 @@ pub struct BrokerConf {
 }
 
 impl BrokerConf {
-    /// The replicas that this broker's memory is meant for.
+    /// The most replicas that this broker has memory for.
     #[must_use]
     pub fn replicas_max(&self) -> u64 {
         let configured = self.layers.value("memory.replicas.max").0.parse().ok().filter(|count| *count > 0);
@@ -316,7 +316,8 @@ fn net_settings(
     admin_login: Option<AdminLogin>,
 ) -> NetSettings {
     let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
-    // A node without listeners can't know whether the cluster has users.
+    // A controller-only node has no listeners that would show whether clients log in. It assumes that they do if the
+    // nodes authenticate each other.
     let has_peer_login =
         ["peer.secret.file", "peer.ssl.keystore.location"].iter().any(|it| !layers.value(it).0.is_empty());
     let is_secured = admin_login.is_some() || listeners.is_empty() && has_peer_login;

@@ -33,21 +33,21 @@ impl fmt::Debug for InitialUser {
 pub struct InitialState {
     pub topics: Vec<InitialTopic>,
     pub users: Vec<InitialUser>,
-    /// Pairs of a user and a listener. A user that is named here may log in nowhere else.
+    /// Pairs of a user and a listener that it may use. A user that appears here can't use any other listener.
     user_listeners: Vec<(String, String)>,
     /// Whether to create the internal topics, and to wait until their coordinators have loaded them.
     pub has_coordinators: bool,
 }
 
 impl InitialState {
-    /// Whether a user may log in only on other listeners.
+    /// Whether the user is restricted to certain listeners, and this listener isn't one of them.
     #[must_use]
     pub fn bars(&self, user: &str, listener: &str) -> bool {
         let mut places = self.user_listeners.iter().filter(|(name, _)| name == user).peekable();
         places.peek().is_some() && !places.any(|(_, place)| place.eq_ignore_ascii_case(listener))
     }
 
-    /// The users that may log in only on listeners of this broker.
+    /// The users that are restricted to certain listeners of this broker.
     pub fn limited_users(&self) -> impl Iterator<Item = &str> {
         self.user_listeners.iter().map(|(name, _)| name.as_str())
     }

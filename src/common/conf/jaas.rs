@@ -11,10 +11,10 @@ const FORM: &str = "expected MODULE required NAME=\"VALUE\" ...;";
 /// The control flags, which stand between a module and its options. They matter only if there are several modules.
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
-/// A login module with its options. It has no `Debug`, because they are passwords.
+/// A login module and its options. The options contain passwords, so this type doesn't implement `Debug`.
 #[derive(PartialEq, Eq)]
 pub struct LoginModule {
-    /// The section of a file.
+    /// The section of the JAAS file that contains the module, such as `KafkaServer`.
     pub section: Option<String>,
     pub name: String,
     pub options: SortedMap<String, String>,
@@ -28,7 +28,7 @@ enum Token {
 
 impl LoginModule {
     /// # Errors
-    /// A description of the syntax error. It never quotes the input.
+    /// The syntax is invalid. The message doesn't quote the input, which may contain passwords.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, &'static str> {
         let (tokens, mut modules, mut section) = (tokens(text)?, Vec::new(), None);
         for entry in tokens.split_inclusive(|it| matches!(it, Token::Sign(';' | '{' | '}'))) {

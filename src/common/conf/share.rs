@@ -4,7 +4,7 @@ use super::dynamic::EffectiveConf;
 use super::group;
 use ringlog_base::SortedMap;
 
-/// The settings of a group that say where its dead letters go, and whether they have their records.
+/// The group settings that name the dead-letter topic, and say whether a letter includes the original record.
 pub const LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
 pub const LETTER_COPY_KEY: &str = "errors.deadletterqueue.copy.record.enable";
 

@@ -1,8 +1,9 @@
-//! Files that people write. Every reader decodes them here.
+//! Decodes the text files that people write by hand, such as settings and passwords.
 
 use std::borrow::Cow;
 
-/// The text of a file: UTF-8, or what its byte order mark says. Other bytes become U+FFFD, so that they may stand in comments.
+/// Decodes a file as UTF-8, unless a byte order mark says otherwise. Invalid bytes become U+FFFD, so they do no harm in
+/// comments.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     encoding_rs::UTF_8.decode(bytes).0
@@ -20,7 +21,8 @@ pub fn check(text: &str) -> Result<&str, &'static str> {
     }
 }
 
-/// The password in a file: its only line that isn't blank, without the white space at its end, which no editor shows.
+/// Reads a password file, which must have exactly one non-blank line. Trailing white space is dropped, because editors
+/// don't show it.
 ///
 /// # Errors
 /// A message for the user.

@@ -106,7 +106,7 @@ pub trait FrameReader {
     /// many connections, the user who has the most loses one, which may be this connection.
     fn bill_to(&mut self, user: Holder);
 
-    /// Says that the connection carries records. New connections prefer the shards that have few such.
+    /// Marks the connection as one that carries records. New connections go to shards with few of these.
     fn set_busy(&mut self) {}
 }
 

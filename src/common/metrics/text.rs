@@ -51,7 +51,7 @@ impl TextFormat {
     }
 }
 
-/// Says by the name and the value of a label whether the reader may see a sample.
+/// Takes a label's name and value, and returns whether the reader may see samples with that label.
 type LabelFilter = Box<dyn Fn(&str, &str) -> bool>;
 
 /// Builds the text of a metrics response.
@@ -67,7 +67,7 @@ impl MetricsText {
         Self::filtered(format, |_, _| true)
     }
 
-    /// Leaves out each sample that has a label for whose name and value `is_shown` says no.
+    /// Like `new`, but omits every sample with a label that `is_shown` rejects.
     pub fn filtered(format: TextFormat, is_shown: impl Fn(&str, &str) -> bool + 'static) -> Self {
         MetricsText { format, text: String::new(), is_shown: Box::new(is_shown) }
     }

@@ -11,7 +11,7 @@ use ringlog_share::call::{
 };
 use ringlog_wire::generated::AlterMirrorRequest;
 
-/// Whether `entries` is worth a call. Produce and Fetch get no further than this.
+/// A cheap test that keeps Produce and Fetch away from `entries`. It is false if the step can't change anything.
 #[inline]
 #[must_use]
 pub fn may_change(api_key: i16, plan: &Plan) -> bool {
@@ -23,7 +23,7 @@ pub fn may_change(api_key: i16, plan: &Plan) -> bool {
     }
 }
 
-/// The entries for a call of a step, by the position of its reply. `None` beyond the last call.
+/// The entries for the step's `nth` call. `None` if it has no such call.
 #[must_use]
 pub fn entries(state: &ClusterState, plan: &Plan, nth: usize) -> Option<Entries> {
     let entry = match plan {

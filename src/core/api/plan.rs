@@ -87,9 +87,9 @@ pub enum Plan {
     DescribeMirrors(DescribeMirrorsRequest, PlanContinuation<Box<DescribeMirrorsResponse>>),
     /// Read a page of this broker's audit log.
     ReadAudit { cursor: String, since_ms: i64, then: PlanContinuation<ringlog_audit::Page> },
-    /// Record changes that the handler has made by itself.
+    /// Write audit entries for changes that the handler has already made, such as new log levels.
     Audit(Vec<ringlog_audit::Entry>, PlanContinuation<()>),
-    /// Wait until lines of the audit log are written.
+    /// Wait until a change's audit entries are on the disk, and then continue.
     After(ringlog_audit::Written, PlanContinuation<()>),
     /// Run a CPU-intensive job on helper threads. The connection's later requests wait until this request has resumed.
     Compute(Box<dyn Job>, PlanContinuation<RunningJob>),

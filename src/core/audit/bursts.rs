@@ -1,10 +1,11 @@
-//! Counts the entries that clients can repeat at will, so that their lines grow with the time and not with the requests.
+//! Limits the entries that clients can repeat at will. Repeats are counted instead of written, so a flood produces only
+//! a few lines per period.
 
 use crate::{Author, Entry, Stream};
 use ringlog_base::SortedMap;
 
-/// Different events in one period, in all and of one user at one address. Further ones are counted by their user and address,
-/// and beyond as many of these, all together.
+/// The most distinct events that are tracked in one period: in total, and for one source (a user at an address).
+/// Further events are counted per source. Once there are `EVENTS_MAX` sources, new sources share one count.
 const EVENTS_MAX: usize = 400;
 const EVENTS_OF_SOURCE_MAX: usize = 40;
 /// The action of a count that stands for different events.
@@ -34,7 +35,7 @@ impl Bursts {
         Bursts { stream, events: SortedMap::new(), sources: SortedMap::new(), end_ms: None }
     }
 
-    /// The length of a period, and the lines that an event gets in it. An operator's few changes all get theirs.
+    /// The length of a period in ms, and how many lines one event may get before it is only counted.
     fn limits(&self) -> (u64, u32) {
         if self.stream == Stream::Routine { (600_000, 20) } else { (10_000, 1) }
     }

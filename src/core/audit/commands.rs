@@ -1,4 +1,4 @@
-//! The entries for changes of the metadata. They name what is changed field by field, so that no secret gets into one.
+//! The audit entries for metadata changes. Each entry lists its fields explicitly, so no secret is copied by accident.
 
 use crate::Entry;
 use ringlog_base::{ErrorCode, NodeId, SortedMap, TopicId};
@@ -18,10 +18,10 @@ pub fn of_acl(action: &str, acl: &AclBinding) -> Entry {
     Entry::change(action, &acl.principal, details)
 }
 
-/// One request can make tens of thousands of changes, so their entries are built when they are taken.
+/// A lazy list, because one request can make tens of thousands of changes.
 pub type Entries = Box<dyn Iterator<Item = Entry>>;
 
-/// The entries for what a command is about to do. A command that only asks, or that brokers send for themselves, has none.
+/// The entries for a command that is about to run. Dry runs and the brokers' internal commands have none.
 #[must_use]
 pub fn of_command(state: &ClusterState, command: &Command) -> Entries {
     match command {

@@ -6,19 +6,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::pin::Pin;
 
-/// Clients choose names and details, so these are cut.
+/// Clients control the length of names and details, so longer ones are truncated.
 const NAME_BYTES_MAX: usize = 1024;
 const DETAILS_BYTES_MAX: usize = 64 << 10;
 
-/// The client IDs of our commands, our console, Java's admin client (with a number) and rpk. Nothing that they do is routine.
+/// The client IDs of admin tools: our commands, our console, Java's admin client (which appends a number) and rpk.
+/// Their changes never count as routine.
 const ADMIN_CLIENTS: [&str; 4] = ["ringlog-cli", "console", "adminclient-", "rpk"];
 
-/// Each stream has files and a share of the space of its own, so that no flood displaces a change.
+/// Each stream has its own files and its own share of the space, so a flood of refusals can't push out changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stream {
     #[default]
     Changes,
-    /// Changes that applications make all the time, with the same requests as operators.
+    /// Frequent changes by applications that look like an operator's, such as offset commits from outside a group.
     Routine,
     /// Failed logins, refused operations, and changes that have failed.
     Refusals,
@@ -106,7 +107,8 @@ impl Entry {
         Entry { author: author.clone(), stream, ..self }
     }
 
-    /// Takes the error codes of a change's parts. A change that has failed in part is still a change.
+    /// Sets the result from the error codes of the change's parts. Only a change that failed completely counts as a
+    /// refusal.
     #[must_use]
     pub fn ended(mut self, codes: impl IntoIterator<Item = i16>) -> Self {
         let codes: Vec<i16> = codes.into_iter().collect();
@@ -125,7 +127,7 @@ impl Entry {
         self
     }
 
-    /// The entry as JSON with a line break. It has no character that a terminal acts on.
+    /// The entry as one line of JSON. Control characters are escaped, so it is safe to print on a terminal.
     #[must_use]
     pub fn into_line(mut self) -> String {
         let details = self.details.to_string();
@@ -139,18 +141,19 @@ impl Entry {
 /// Completes when some lines are durable, or when their disk has taken too long.
 pub type Written = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Whole lines, and the cursor of the following ones if there are any.
+/// Complete lines of the log, and the cursor of the next page if there is one.
 pub type Page = Result<(Vec<u8>, Option<String>), String>;
 
 /// A shard's access to its node's audit log.
 pub trait AuditLog {
-    /// Announces changes, so that a crash leaves their lines with an unknown result. Returns the number for `write`.
+    /// Records that changes are about to be made. After a crash, they appear with the result `unknown`. Returns the
+    /// number to pass to `write`.
     fn announce(&self, entries: Vec<Entry>) -> (u64, Written);
 
-    /// Writes entries, which replace those that were `announced`. `None` if all of them are only counted.
+    /// Writes entries, and withdraws the announcement `announced`. Returns `None` if there is nothing to wait for.
     fn write(&self, entries: Vec<Entry>, announced: Option<u64>) -> Option<Written>;
 
-    /// Reads from a cursor on, which is empty at first. Files that end before `since_ms` are left out.
+    /// Reads the page at `cursor`; an empty cursor means the first page. Skips files that end before `since_ms`.
     fn read(&self, cursor: String, since_ms: i64) -> Pin<Box<dyn Future<Output = Page>>>;
 }
 

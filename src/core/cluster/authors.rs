@@ -1,5 +1,5 @@
-//! Which user stands behind some of the metadata. Only users with limited rights are recorded: they get shares of the common
-//! limits, and the broker does for them only what they may do themselves (`docs/security.md`).
+//! Records which user created a topic or a group's settings. Only users with limited rights are recorded. They get a
+//! share of the cluster's limits, and the broker acts for them only within their own rights (`docs/security.md`).
 
 use crate::{ClusterState, Command, ConfigTarget, MetadataRecord, is_internal_topic};
 use ringlog_base::{SortedMap, TopicId};
@@ -10,7 +10,7 @@ use ringlog_wire::Str;
 pub enum Authored {
     /// A topic's replicas.
     Topic(TopicId),
-    /// A group's place among those with settings.
+    /// A group that has settings. The number of such groups is limited.
     GroupSettings(Str),
     /// A group's settings for dead letters.
     Letters(Str),
@@ -30,9 +30,9 @@ impl Author {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Authors {
-    /// Each with the amount that it counts as.
+    /// Each subject's author, and how much the subject counts towards that author's share.
     all: SortedMap<Authored, (Author, u64)>,
-    /// Each user's replicas, and groups with settings.
+    /// For each user: the number of replicas, and the number of groups with settings.
     totals: SortedMap<Str, [u64; 2]>,
 }
 
@@ -47,7 +47,7 @@ impl Authors {
         self.all.get(subject)
     }
 
-    /// How much a user has of the limit that a subject counts towards.
+    /// A user's total for subjects of the same kind as `like`.
     pub(crate) fn total(&self, user: &str, like: &Authored) -> u64 {
         self.totals.get(user).map_or(0, |it| it[like.total_index()])
     }
@@ -104,7 +104,7 @@ impl ClusterState {
         self.authors.get(&Authored::Letters(group.clone())).map(|(author, _)| author)
     }
 
-    /// Whether new settings of a group change where its dead letters go, or what they have.
+    /// Whether `new` changes the group's dead-letter topic, or whether letters include their records.
     pub(crate) fn changes_letters(&self, group: &Str, new: &SortedMap<String, String>) -> bool {
         let differs =
             |key: &&str| self.group_configs().get(group).and_then(|it| it.get(*key)) != new.get(*key);

@@ -287,7 +287,7 @@ struct ErrorLast;
 struct Unclean;
 /// A partition with offline replicas.
 struct WithOffline;
-/// A command within another. It has no further one, so that no input can exhaust the stack.
+/// The command inside `ForUser`. Deeper nesting is refused, so no input can overflow the stack.
 struct Single;
 
 values! {

@@ -214,7 +214,7 @@ pub enum Command {
         partition: TopicPartition,
         loss: crate::Loss,
     },
-    /// Note how many replicas a broker's memory is meant for.
+    /// Set the most replicas that a broker has memory for.
     LimitReplicas {
         broker: NodeId,
         count: u64,

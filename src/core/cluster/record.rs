@@ -32,9 +32,10 @@ pub enum MetadataRecord {
     DirStamps { id: NodeId, stamps: Vec<(u64, u64)> },
     /// Replaces `ClusterState::losses` of a partition.
     Losses { partition: TopicPartition, losses: Vec<crate::Loss> },
-    /// The number of replicas that a broker's memory is meant for.
+    /// The most replicas that a broker has memory for.
     ReplicasMax { id: NodeId, count: u64 },
-    /// Who has made something, and how much of a common limit it takes. This follows the record that makes it.
+    /// The user who created something, and how much it counts towards that user's share. It follows the record that
+    /// creates the subject.
     Author { subject: crate::Authored, author: crate::Author, amount: u64 },
     /// Replaces `ClusterState::declared_users` of a broker.
     DeclaredUsers { id: NodeId, users: crate::DeclaredUsers },

@@ -85,7 +85,7 @@ pub fn may_remove(
 struct Names {
     resource: ResourceType,
     start: Str,
-    /// A prefix sorts before the names that it has.
+    /// False for a prefix, which thus sorts before all names that it matches.
     is_exact: bool,
 }
 
@@ -112,12 +112,12 @@ impl Names {
             || !self.is_exact && self.resource == other.resource && other.start.starts_with(&*self.start)
     }
 
-    /// The members of a set that have none but these names.
+    /// The members of `all` that these names cover.
     fn within<'a>(&'a self, all: &'a SortedSet<Names>) -> impl Iterator<Item = &'a Names> {
         all.range(self..).take_while(|it| self.has(it))
     }
 
-    /// The wildcard, and the prefixes that have all these names.
+    /// The wildcard and every prefix that covers these names.
     fn prefixes(&self) -> impl Iterator<Item = Names> {
         let starts = (0..=self.start.len()).filter_map(|end| self.start.get(..end));
         starts.map(|start| Names { start: start.into(), is_exact: false, ..*self })
@@ -154,7 +154,7 @@ pub struct LocalAcls {
 }
 
 impl LocalAcls {
-    /// `planned` has the topics that count as copies, although they aren't yet.
+    /// `planned` lists topics that don't exist here yet, but are to be treated as copies.
     #[must_use]
     pub fn of(cluster: &ClusterState, mirror: &str, planned: &[Str]) -> Self {
         let topic = |name: &Str| Names::exactly(ResourceType::Topic, name);
@@ -221,8 +221,8 @@ impl LocalAcls {
         Some(wanted)
     }
 
-    /// Whether no application of this cluster can have any of these names. Groups and transactional IDs aren't in the
-    /// metadata, so the ACLs of this cluster's administrators stand for them.
+    /// Whether none of these names can belong to a local application. The metadata doesn't list groups or transactional
+    /// IDs, so these count as local if a local ACL names them.
     fn is_free(&self, names: &Names, claimed: &SortedSet<Names>, is_held: bool) -> bool {
         match names.resource {
             ResourceType::Topic => {
@@ -232,8 +232,8 @@ impl LocalAcls {
         }
     }
 
-    /// An ACL for those of its names that are the mirror's. Allow and Deny are cut alike, so these names get the source's
-    /// decisions. Only an ACL that a moved topic has had before goes on applying to it.
+    /// Narrows an ACL to the mirror's own names. Allow and Deny are narrowed alike, so each name gets the same decision
+    /// as at the source. A moved topic keeps the ACLs that it has, and gets no new ones.
     fn narrowed(&self, acl: &AclBinding, own: &SortedSet<Names>) -> Vec<AclBinding> {
         let (names, mut parts) = (Names::of(acl), Vec::<&Names>::new());
         for part in names.within(own) {
@@ -321,7 +321,7 @@ fn is_selected(names: &Names, selection: &Selection) -> bool {
         (ResourceType::Topic, false) => selection.has_all_topics_from(&names.start),
         (ResourceType::Group, true) => selection.has_group(&names.start),
         (ResourceType::Group, false) => selection.has_all_groups_from(&names.start),
-        // Nothing selects transactional IDs, so all of them count only if all topics do.
+        // A mirror has no rule for transactional IDs. Their wildcard is selected only if all topics are.
         _ => !names.start.is_empty() || selection.has_all_topics_from(""),
     }
 }

@@ -39,7 +39,8 @@ impl Pattern {
         self.0.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()))
     }
 
-    /// Whether all names with a prefix match. The second name goes on with every byte, beyond the length of any topic.
+    /// Estimates whether every name with this prefix matches, by trying two: the prefix alone, and the prefix followed
+    /// by all 256 byte values, which is longer than any topic name.
     fn matches_all_from(&self, prefix: &str) -> bool {
         let any: Vec<u8> = prefix.bytes().chain(0..=u8::MAX).collect();
         self.matches(prefix) && self.0.as_ref().is_some_and(|regex| regex.is_match(&any))
@@ -79,7 +80,8 @@ impl Selection {
         self.groups.matches(name) && !self.exclude_groups.matches(name)
     }
 
-    /// Whether every topic with a prefix is selected. An exclusion might have any of them.
+    /// Whether every topic with this prefix is selected. False if there is an exclusion, because it could match one of
+    /// them.
     #[must_use]
     pub fn has_all_topics_from(&self, prefix: &str) -> bool {
         self.exclude_topics.0.is_none() && self.topics.matches_all_from(prefix)

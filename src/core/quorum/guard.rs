@@ -61,8 +61,9 @@ pub(super) fn judge_message(node: &RawNode<MemLog>, message: &Message) -> Verdic
     }
 }
 
-/// Two histories can be told apart only by their terms. Voters that were restored from older copies would elect the very terms
-/// that the lost history has. So a node that has seen no leader since its start skips some when a pre-vote lets it campaign.
+/// Raft tells two histories apart only by their terms, and voters that were restored from older copies would reuse the
+/// terms of the lost history. So a node that has seen no leader since it started skips a random number of terms when it
+/// wins a pre-vote.
 pub(super) fn skip_terms(node: &mut RawNode<MemLog>, message: &mut Message, random: &mut Random) {
     let is_grant = message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
         && !message.reject

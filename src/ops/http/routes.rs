@@ -26,7 +26,7 @@ const SHARED_MAX: usize = 8;
 /// A page of up to this size is sent without a reservation. The number of connections limits that memory.
 const UNCOUNTED_PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Who may see a page. Programs on this machine, if there are such, see all pages.
+/// Who may see a page. Clients that `admin.local.clients` exempts from the login see all pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Everybody who can connect.
@@ -35,7 +35,7 @@ pub enum Audience {
     Users,
     /// Like `Users`, for those who may describe the cluster.
     Monitors,
-    /// Users who may see everything. The page may have any name.
+    /// Users who may see everything, for pages that can contain any name.
     Operators,
 }
 

@@ -126,8 +126,8 @@ impl RtWorld {
     }
 }
 
-/// A connection between nodes comes from a port whose remainder is its shard. The other node gives it to its shard with that
-/// number, which owns the same partitions if both have as many owners.
+/// A node chooses the source port so that `port % PORT_CYCLE` is the connecting shard. The other node hands the
+/// connection to its shard with that number, which owns the same partitions if both nodes have equally many owners.
 const PORT_CYCLE: u16 = 64;
 const BIND_TRIES: usize = 4;
 
@@ -155,7 +155,7 @@ async fn connect(
     let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
     pacing::disable_for_loopback(&socket, address.ip());
-    // A port that is in use only costs the gain.
+    // If no such port is free, the kernel picks one. The connection still works, with an extra hop between shards.
     _ = shard.map(|shard| (0..BIND_TRIES).any(|_| bind_for_shard(&socket, address, shard).is_ok()));
     match socket.connect(&address.into()) {
         Ok(()) => return Ok(SocketStream::new(socket.into(), Rc::clone(net), tls, None)),

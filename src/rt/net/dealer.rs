@@ -1,11 +1,11 @@
-//! Chooses the shard for a client's connection. Clients keep idle connections beside those with records, so dealing in turn
-//! would leave shards without work.
+//! Chooses the shard for a client's connection. Clients keep idle connections next to their busy ones, so round robin
+//! would leave some shards without work.
 
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// A connection with records counts as this many further ones. New connections must count too, or a burst would go to one shard.
+/// The extra weight of a busy connection. Idle ones weigh 1, so that a burst of new connections is spread out too.
 const BUSY_WEIGHT: usize = 3;
 
 /// The connections of clients on one shard, of all listeners.
@@ -37,8 +37,8 @@ impl Drop for Seat {
     }
 }
 
-/// Chooses the shard with the least load, among those with fewer than `open_max` connections if there are any. Among equal
-/// ones it takes the first from `turn` on.
+/// Chooses the least loaded shard, preferring those with fewer than `open_max` connections. Ties go to the first shard
+/// from `turn` on.
 pub(super) fn deal(loads: &[Arc<ShardLoad>], open_max: usize, turn: usize) -> (usize, Seat) {
     let weight = |shard: &usize| {
         let (open, busy) = (loads[*shard].open.load(Relaxed), loads[*shard].busy.load(Relaxed));

@@ -53,7 +53,7 @@ impl HttpClient {
     }
 }
 
-/// The rule of all outgoing HTTPS. It trusts the machine's authorities and a trust store, as Kafka's connections trust theirs.
+/// The TLS configuration of all outgoing HTTPS. It checks certificates by the same rules as our Kafka clients.
 ///
 /// # Errors
 /// The trust store is invalid.
@@ -67,7 +67,7 @@ pub fn http_tls(
     TlsClientConfig::trusting(trusted).map(|it| (*it.client_config()).clone())
 }
 
-/// An error's own text only says that a request has failed.
+/// The innermost cause. The outer error only says that the request failed.
 fn causes(error: &dyn std::error::Error) -> String {
     std::iter::successors(Some(error), |it| it.source()).last().unwrap_or(error).to_string()
 }

@@ -47,13 +47,14 @@ fn shards_in_memory(conf: &BrokerConf, ram_bytes: u64) -> u16 {
     u16::try_from(left / SHARD_BYTES as u64).unwrap_or(u16::MAX).max(1)
 }
 
-/// A generous `memory.bytes` must not leave a large server with one shard, so the shards may always have an eighth.
+/// Shards may always take an eighth of the RAM. Otherwise a large `memory.bytes` would leave a big server with one
+/// shard.
 fn default_shards_max(conf: &BrokerConf, ram_bytes: u64) -> u16 {
     let in_eighth = u16::try_from(ram_bytes / 8 / SHARD_BYTES as u64).unwrap_or(u16::MAX);
     shards_in_memory(conf, ram_bytes).max(in_eighth)
 }
 
-/// Says if there are more shards than the memory may bear.
+/// Warns if the memory may be too small for the number of shards.
 pub(super) fn warn_of_shards(conf: &BrokerConf) {
     let most = shards_in_memory(conf, ram_bytes());
     if conf.shards > most {

@@ -53,7 +53,7 @@ const SECURITY_PREFIXES: [&str; 4] = ["security.", "sasl.", "ssl.", "config.prov
 /// The login modules that take a user name and a password. Java's client accepts both with every mechanism.
 const LOGIN_MODULES: [&str; 2] = [PLAIN_MODULE, SCRAM_MODULE];
 
-/// Beginnings of settings without an effect here: they tune Java's TLS, or belong to mechanisms that `login` refuses.
+/// Prefixes of settings that are ignored: they tune Java's TLS, or belong to mechanisms that `login` refuses.
 const UNNEEDED: [&str; 10] = [
     "sasl.kerberos.",
     "sasl.login.connect.",

@@ -20,7 +20,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// A request waits this long for its lines, because a sick disk must take only its own partitions.
+/// The longest that a request waits for its lines. A hung disk must not block requests that don't need it.
 const PATIENCE: Duration = Duration::from_millis(400);
 const READ_PATIENCE: Duration = Duration::from_secs(10);
 /// The most entries that wait for the disk. Further ones are only counted.
@@ -44,7 +44,7 @@ struct State {
     work: Work,
     bursts: [Bursts; 2],
     last_number: u64,
-    /// Since when the thread has been at its present work.
+    /// When the thread began its current batch of work. `None` while it is idle.
     busy_since: Option<Instant>,
 }
 
@@ -148,7 +148,7 @@ impl AuditLog for ShardAudit {
     }
 
     fn write(&self, mut entries: Vec<Entry>, announced: Option<u64>) -> Option<Written> {
-        // The process's log has the changes too, for collectors and for the time in which the disk fails.
+        // Changes also go to the broker's log, for log collectors and in case the audit disk fails.
         for Entry { author, action, name, details, result, .. } in
             entries.iter().filter(|it| it.stream == Stream::Changes)
         {
@@ -164,7 +164,8 @@ impl AuditLog for ShardAudit {
             Stream::Refusals => state.bursts[1].admits(it, now_ms),
         });
         let (work, has_lines) = (&mut state.work, !entries.is_empty());
-        // An announcement that the thread hasn't taken yet would only pile up beside a disk that hangs.
+        // If the change ended before its announcement was written, drop the announcement. Otherwise announcements would
+        // pile up while the disk hangs.
         work.announced.retain(|(number, _)| Some(*number) != announced);
         work.ended.extend(announced);
         let room = WAITING_MAX.saturating_sub(work.entries.len());

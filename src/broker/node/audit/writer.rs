@@ -71,7 +71,7 @@ impl Writer {
         std::mem::take(&mut state.work)
     }
 
-    /// A change leaves the open ones only after its line is durable.
+    /// A change stays in the file `open` until its final line is durable.
     fn write(&mut self, flushes_open: bool) -> io::Result<()> {
         let now_ms = crate::millis(UNIX_EPOCH.elapsed().unwrap_or_default());
         if !self.has_closed_earlier {

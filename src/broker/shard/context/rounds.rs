@@ -73,8 +73,8 @@ impl FetchRounds {
         self.woken
     }
 
-    /// Begins a round. If there is nothing to read, it is complete at once. The budget is divided as if only `sharers` owners
-    /// had records, or all of them if they are fewer.
+    /// Begins a round. If there is nothing to read, it is complete at once. The budget is divided by `sharers`, or by
+    /// the number of owners if that is smaller.
     pub fn begin(&mut self, mut budget: ReadBudget, sharers: usize, out: &mut Outbox) {
         let reads = (0u32..).zip(&self.reads).map(|(index, (key, op))| (index, *key, *op));
         let by_owner = by_owner(reads, |(_, key, _)| *key, self.owners);

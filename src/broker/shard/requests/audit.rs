@@ -1,4 +1,4 @@
-//! Gives each change that a client asks for its line in the audit log, before the client gets the response.
+//! Writes each change to the audit log before the client gets its response.
 
 use super::Requests;
 use super::connection::Ticket;
@@ -109,7 +109,7 @@ struct Gathering {
     /// The entries of each call so far, and the rest of the last one.
     calls: Vec<Vec<Entry>>,
     rest: Option<Entries>,
-    /// Copies of the first changes, which are announced, and the number of the others.
+    /// Copies of the first changes, which are announced one by one. The others are only counted, in `further`.
     to_announce: Vec<Entry>,
     further: u64,
 }
@@ -143,7 +143,8 @@ impl Gathering {
         true
     }
 
-    /// Returns the step that also writes the results, and what it has to wait for.
+    /// Announces the changes. Returns the step, wrapped so that it writes their results, and the announcement to wait
+    /// for.
     fn announce(mut self, log: Rc<dyn AuditLog>, world: &World, plan: Plan) -> (Plan, Option<Written>) {
         if self.calls.iter().all(Vec::is_empty) {
             return (plan, None);

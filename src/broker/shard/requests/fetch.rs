@@ -52,7 +52,8 @@ pub(super) struct FetchState {
     withheld: Cell<u32>,
     /// The partition with which the next fetch begins, instead of the first in its request.
     next_in_turn: Cell<Option<TopicPartition>>,
-    /// The number of owners that had a backlog for the last fetch. They share the next one, so that little is read in vain.
+    /// How many owners had a backlog in the last fetch. The next fetch divides its byte limit among that many, so that
+    /// little is read and then discarded.
     hungry_owners: Cell<Option<usize>>,
     /// When the offsets of a fetch are next given to `FetchOffsets`.
     next_sample: Cell<Duration>,

@@ -91,7 +91,7 @@ impl Logins {
         Some(Endpoint { listener: listener.name.as_str().into(), host: host.as_str().into(), port })
     }
 
-    /// Whether a user was declared only for other listeners, of this broker or another one.
+    /// Whether a user must not log in on this listener, because some broker restricts it to other listeners.
     fn is_barred(&self, user: &str, listener: &str) -> bool {
         let initial = &self.node.conf().initial;
         match initial.users.iter().any(|it| it.name == user) {
@@ -192,7 +192,7 @@ impl Logins {
         let outcome = self.authenticate_operator(proof, host, &mut claimed).await;
         let cluster = self.node.view().read();
         if let Err(OperatorRefusal::Unknown(reason)) = outcome {
-            // A name that no user has may be a mistyped password.
+            // An unknown name isn't logged: it may be a password typed into the wrong field.
             let principal =
                 claimed.as_ref().filter(|it| cluster.users().contains_key(it.name())).map(Principal::as_str);
             self.node.audit([Entry::failed_login(AdminListen::KEY, reason).by(&Author::new(

@@ -228,7 +228,7 @@ impl Background {
         Ok((partition, conf))
     }
 
-    /// The broker copies records only for a user who could copy them too.
+    /// Checks that the user who configured the dead letters may read the source topic and write to the target.
     fn check_author(&self, view: &ClusterState, target: &str) -> Result<(), LetterProblem> {
         let author = view.author_of_letters(&self.site.group);
         let Some((Author { user, host }, settings)) = author.zip(self.site.node.conf().authorizer.as_ref())
@@ -236,7 +236,8 @@ impl Background {
             return Ok(());
         };
         let source = view.topic_by_id(self.site.key.topic).map_or("", |it| &it.name);
-        // Nobody knows who has configured them at the source, so they must show no record to anybody new.
+        // A mirror doesn't know who made the setting at its source. So the letters must not reveal a record to anybody
+        // who can't read it already.
         if user.as_str() == Author::OF_MIRROR {
             let copies = view.group_configs().get(&self.site.group).and_then(|it| it.get(LETTER_COPY_KEY));
             let reader = copies

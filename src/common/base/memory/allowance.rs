@@ -4,8 +4,8 @@ use super::Pool;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// A quarter of the pool is divided among the shards, and a shard may use what the others leave of the rest. It tells them of
-/// its use only in large steps, so that small requests touch no shared counter.
+/// Each shard is guaranteed an equal part of a quarter of the pool, and may borrow whatever is free in the other three
+/// quarters. A shard reports its usage only in large steps, so small requests touch no shared counter.
 #[derive(Debug)]
 pub struct Allowance {
     pool: Arc<Pool>,
@@ -23,7 +23,7 @@ impl Allowance {
         Allowance { pool: pool.clone(), own_bytes, common_bytes, published: Cell::new(0) }
     }
 
-    /// The bytes that this shard may use now, with those that it uses already.
+    /// This shard's current limit, including the bytes that it already uses.
     #[must_use]
     #[inline]
     pub fn max(&self) -> usize {

@@ -18,7 +18,7 @@ const HARMLESS_OPTIONS: [&str; 3] = ["jmxremote", "-Dzookeeper.", "-Djava.securi
 
 /// A login module of the broker.
 struct Declaration<'a> {
-    /// The name that has brought it.
+    /// The variable or setting that it came from.
     origin: &'a str,
     /// The listener that it is meant for, in lower case.
     listener: Option<String>,

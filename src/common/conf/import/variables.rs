@@ -33,11 +33,11 @@ const SECRET_FILES: [(&str, &str); 5] = [
     ("ssl.truststore.credentials", "ssl.truststore.password"),
 ];
 
-/// The variables that reach Java beside `KAFKA_OPTS`.
+/// Variables other than `KAFKA_OPTS` that pass options to the JVM.
 const JAVA_OPTIONS: [&str; 4] =
     ["EXTRA_ARGS", "JAVA_TOOL_OPTIONS", "KAFKA_HEAP_OPTS", "KAFKA_JVM_PERFORMANCE_OPTS"];
 
-/// Settings that restrict clients, although no word of theirs says so.
+/// Settings that restrict clients, although their names don't look like security settings.
 pub(super) const GUARDS: [&str; 2] = ["delete.topic.enable", "errors.deadletterqueue.topic.name.prefix"];
 /// Beginnings of the words that mark a name as a demand for security.
 const SECURITY_WORDS: [&str; 15] = [

@@ -352,9 +352,9 @@ fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), e
     Ok(records)
 }
 
-/// Makes `acls` the mirror's ACLs, also those of them that exist already.
+/// Makes `acls` the mirror's ACLs. Those that exist already are adopted.
 fn follow_acls(state: &ClusterState, mirror: &Mirror, acls: Vec<AclBinding>) -> Vec<MetadataRecord> {
-    // The supervisor has decided before the last promotion, after which the source may have been fenced.
+    // The command predates the last promotion. The source's ACLs may since have been changed to fence it.
     if state.has_mirror_ended(&mirror.name) {
         return Vec::new();
     }

@@ -1,4 +1,4 @@
-//! Keeps lasting state within what the brokers can bear, and leaves room for other users (`docs/memory.md`).
+//! Limits replicas to what the brokers have memory for, and keeps one user from exhausting a limit (`docs/memory.md`).
 
 use super::{Decided, refuse};
 use crate::authors::{Author, Authored};
@@ -58,7 +58,7 @@ pub(super) fn decide_for(state: &ClusterState, author: &Author, command: Command
             let free =
                 state.brokers().map(room).try_fold(0, |sum: u64, room| Some(sum.saturating_add(room?)));
             check_share(state, (author, &subject), new, free.unwrap_or(u64::MAX))?;
-            // Whoever adds partitions answers for all that users have given to the topic.
+            // A user who adds partitions becomes the author of all replicas that limited users have added to the topic.
             let amount = new + state.authors.get(&subject).map_or(0, |(_, amount)| *amount);
             authored.push((subject, amount));
         }
@@ -83,7 +83,7 @@ pub(super) fn decide_for(state: &ClusterState, author: &Author, command: Command
     Ok((records, outcome))
 }
 
-/// Whoever names a group's topic for dead letters takes them over from their author, even with the same name.
+/// Setting a group's dead-letter topic removes the previous author, even if the value stays the same.
 pub(super) fn release_letters(
     state: &ClusterState,
     target: &ConfigTarget,

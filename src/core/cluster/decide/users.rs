@@ -39,7 +39,7 @@ fn remove_tokens(state: &ClusterState, user: &Principal) -> Vec<MetadataRecord> 
     tokens.map(|token| MetadataRecord::RemoveToken { id: token.id.clone() }).collect()
 }
 
-/// A user that one broker's list has dropped goes at once, although the others may still have the old list.
+/// A user is removed as soon as one broker drops it from its list, even if other brokers still list it.
 pub(super) fn declare(state: &ClusterState, id: NodeId, users: crate::DeclaredUsers) -> Vec<MetadataRecord> {
     let dropped: SortedSet<&Str> =
         state.declared_users(id).keys().filter(|it| !users.contains_key(*it)).collect();

@@ -24,7 +24,7 @@ use ringlog_wire::Str;
 /// use floating point read them exactly.
 pub(super) const OWN_PRODUCER_IDS: std::ops::Range<i64> = 1 << 40..1 << 52;
 
-/// The users that a broker's configuration names, each with whether it may log in only on listeners of that broker.
+/// The users in a broker's configuration. The value is true for a user that is restricted to listeners of that broker.
 pub type DeclaredUsers = SortedMap<Str, bool>;
 
 /// A shard's copy of the cluster's metadata, as of some committed record.
@@ -37,7 +37,7 @@ pub struct ClusterState {
     pub(super) dir_stamps: SortedMap<NodeId, Vec<(u64, u64)>>,
     pub(super) losses: SortedMap<TopicPartition, Vec<crate::Loss>>,
     pub(super) topics: Topics,
-    /// The number of replicas on each broker that has some, and the number that its memory is meant for.
+    /// How many replicas each broker has, and how many it has memory for.
     replica_counts: SortedMap<NodeId, u64>,
     replica_limits: SortedMap<NodeId, u64>,
     pub(super) authors: Authors,
@@ -308,7 +308,7 @@ impl ClusterState {
         self.replica_counts.get(&broker).copied().unwrap_or(0)
     }
 
-    /// The replicas that a broker's memory is meant for, if it has said so.
+    /// The most replicas that a broker has memory for. `None` until it has reported that.
     #[must_use]
     pub fn replicas_max(&self, broker: NodeId) -> Option<u64> {
         self.replica_limits.get(&broker).copied()
@@ -321,13 +321,14 @@ impl ClusterState {
         self.declared_users.get(&broker).unwrap_or(&NONE)
     }
 
-    /// Whether a broker has declared a user only for its own listeners.
+    /// Whether some broker restricts the user to its own listeners.
     #[must_use]
     pub fn is_user_limited(&self, user: &str) -> bool {
         self.declared_users.values().any(|it| it.get(user) == Some(&true))
     }
 
-    /// Whether a record ends the use of a password or a key, which then must not stay in the metadata log.
+    /// Whether a record replaces or removes a password or a key. The old secret must then be erased from the metadata
+    /// log.
     #[must_use]
     pub fn drops_secret(&self, record: &MetadataRecord) -> bool {
         match record {

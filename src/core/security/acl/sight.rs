@@ -13,7 +13,8 @@ struct Rights {
     host: String,
 }
 
-/// What one user may see, as a value of its own for the threads that build pages. The default sees everything.
+/// What one user may see. It owns a copy of the ACLs, so other threads can use it to build pages. The default sees
+/// everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sight(Option<Arc<Rights>>);
 
@@ -28,7 +29,7 @@ impl Sight {
         if user.is_administrator() || describes_cluster() && describes_all() {
             return Sight::default();
         }
-        // The ACLs of others matter only if they end the access that everybody has without any.
+        // With `allow_without_acls`, another user's ACL closes a resource to this user, so all ACLs are needed.
         let principals = if settings.allow_without_acls {
             vec![None]
         } else {

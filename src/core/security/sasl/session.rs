@@ -69,7 +69,7 @@ pub enum SaslOutcome {
 /// What a client's message is checked against.
 pub struct LoginContext<'a> {
     pub users: &'a Users,
-    /// Whether a user may log in only on other listeners.
+    /// Returns true for a user that must not log in on this listener.
     pub is_barred: &'a dyn Fn(&str) -> bool,
     /// `None` if the listener doesn't accept bearer tokens.
     pub tokens: Option<&'a TokenVerifier>,
@@ -284,7 +284,7 @@ impl SaslSession {
         SaslStep::Outcome(outcome)
     }
 
-    /// Returns the users among which to look for the account. A barred user is treated like one that doesn't exist.
+    /// Returns the table in which to look up the account. It is empty for a barred user, which then looks unknown.
     fn set_account<'a>(&mut self, account: Option<Account>, context: &LoginContext<'a>) -> &'a Users {
         static NONE: Users = Users::new();
         let is_barred = matches!(&account, Some(Account::User(name)) if (context.is_barred)(name));
@@ -391,7 +391,8 @@ impl SaslSession {
         }
     }
 
-    /// The principal of the user that the client has named, if that user exists. Another name may be a mistyped password.
+    /// The principal that the client tried to log in as. `None` for an unknown name, which may be a password typed into
+    /// the wrong field.
     #[must_use]
     pub fn tried_user(&self) -> Option<String> {
         match &self.account {
