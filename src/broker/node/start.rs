@@ -67,8 +67,7 @@ impl Node {
         let (peers, peer_tls) = bind_peers(&conf, owners, &certificates)?.unzip();
         let pools = conf.memory.new_pools();
         let metrics = Registry::new(shards).with_pools(pools.clone()).with_dirs(dirs.state.clone());
-        let mut rt = runtime_conf(&conf, shards, &paths, &metrics);
-        rt.owners = owners;
+        let mut rt = runtime_conf(&conf, (shards, owners), &paths, &metrics);
         rt.receive_memory = pools.of(PoolKind::Requests).clone();
         (rt.peer_tls, rt.dir_states) = (peer_tls.flatten(), Some(dirs.state.clone()));
         let ctx = Arc::new(ShardContext {
@@ -197,17 +196,22 @@ fn end(ctx: &ShardContext, dirs: &NodeDirs, ends: Vec<Result<ShardEnd, String>>)
     ctx.rejection.get().cloned().map_or(Ok(()), Err)
 }
 
-fn runtime_conf(conf: &BrokerConf, shards: u16, dirs: &[PathBuf], metrics: &Registry) -> RtConf {
+fn runtime_conf(
+    conf: &BrokerConf,
+    (shards, owners): (u16, u16),
+    dirs: &[PathBuf],
+    metrics: &Registry,
+) -> RtConf {
     let mut rt = RtConf::new(shards, &dirs[0]);
-    rt.more_dirs = dirs[1..].to_vec();
+    (rt.owners, rt.more_dirs) = (owners, dirs[1..].to_vec());
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
     rt.spin = conf.spin;
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
-    rt.file_memory_bytes = memory / usize::from(rt.owners) + FILE_MEMORY_BYTES;
+    rt.file_memory_bytes = memory / usize::from(owners) + FILE_MEMORY_BYTES;
     // `FILE_MEMORY_BYTES` is a reserve and isn't prefaulted, or the resident memory would grow with the number of
     // shards.
-    rt.prefault_bytes_max = (memory / usize::from(rt.owners)).max(1);
+    rt.prefault_bytes_max = (memory / usize::from(owners)).max(1);
     rt.resident_bytes_max = Some(conf.memory.total_bytes);
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards);
     rt.unreserved_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
@@ -234,4 +238,16 @@ fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, Stri
     let bytes = bytes.map_err(|why| format!("peer.secret.file = {why}"))?;
     let text = ringlog_conf::text::decode(&bytes);
     PeerSecrets::parse(&text).map(|secrets| Some(Arc::new(secrets))).map_err(|why| failed(&why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_owners_have_memory_for_the_whole_cache() {
+        let conf = BrokerConf::check(ringlog_conf::ConfigLayers::default(), 8 << 30).unwrap();
+        let rt = runtime_conf(&conf, (64, 2), &[PathBuf::new()], &Registry::new(64));
+        assert!(2 * rt.file_memory_bytes >= conf.memory.tail_cache_bytes + conf.memory.append_bytes);
+    }
 }
