@@ -11,7 +11,8 @@ use ringlog_base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, ReplyTo, ShardId, TopicPartition,
 };
 use ringlog_cluster::{
-    Command, CommandOutcome, HistoryId, LeaderMove, MetadataRecord, ObjectId, StuckFetch, Withdrawal,
+    ClusterState, Command, CommandOutcome, HistoryId, LeaderMove, MetadataRecord, ObjectId, StuckFetch,
+    Withdrawal,
 };
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_io::ObjectError;
@@ -410,17 +411,24 @@ pub enum ToTiering {
 pub enum ToMetadata {
     /// To the first shard: have the active controller decide commands. The answer is a list of `CommandOutcome`.
     Propose { from: Origin, commands: Vec<Command> },
-    /// To every shard: replace the metadata.
+    /// To the first shard: replace the metadata.
     Install {
         /// The last entry of the metadata log that the state includes.
         index: u64,
         state: Bytes,
     },
-    /// To every shard: apply committed records.
+    /// To the first shard: apply committed records.
     Apply {
         /// The entry of the metadata log that the records come from.
         index: u64,
-        records: Arc<Vec<MetadataRecord>>,
+        records: Vec<MetadataRecord>,
+    },
+    /// To the other shards: read this state of the metadata from now on.
+    Adopt {
+        /// The last entry of the metadata log that the state includes.
+        index: u64,
+        state: Arc<ClusterState>,
+        change: Arc<MetadataChange>,
     },
     /// To the first shard: the sender's replicas have applied the metadata up to this entry.
     Applied {

@@ -6,11 +6,12 @@ use ringlog_conf::BrokerConf;
 use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Read access to the metadata.
 #[derive(Default)]
 pub struct MetadataView {
-    state: RefCell<ClusterState>,
+    state: RefCell<Arc<ClusterState>>,
     withdrawal: RefCell<Withdrawal>,
     /// The active controller, as far as this node knows.
     controller: Cell<Option<NodeId>>,
@@ -22,7 +23,7 @@ pub struct MetadataView {
 impl MetadataView {
     #[inline]
     pub fn read(&self) -> Ref<'_, ClusterState> {
-        self.state.borrow()
+        Ref::map(self.state.borrow(), Arc::as_ref)
     }
 
     /// The partitions for which the metadata is probably wrong in naming this broker as the leader.
@@ -71,12 +72,8 @@ impl MetadataWriter {
         (view.clone(), MetadataWriter(view))
     }
 
-    /// Replaces the state, and returns the previous state.
-    pub fn replace(&self, state: ClusterState) -> ClusterState {
-        self.0.state.replace(state)
-    }
-
-    pub fn change<T>(&self, change: impl FnOnce(&mut ClusterState) -> T) -> T {
+    /// Gives access to the state, which other shards may be reading too.
+    pub fn change<T>(&self, change: impl FnOnce(&mut Arc<ClusterState>) -> T) -> T {
         change(&mut self.0.state.borrow_mut())
     }
 

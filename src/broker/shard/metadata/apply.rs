@@ -1,83 +1,145 @@
-//! Applies changes to this shard's copy of the metadata.
+//! Takes a shard from one state of the metadata to the next.
 //!
-//! Changes are applied one after the other. A change is complete when the replicas of this shard have applied it too.
-//! The response to CreateTopics waits for that, so a client can produce to the new topic at once (row 16 of
-//! `docs/kafka-behaviour.md`).
+//! The first shard applies each committed change once (`copies`), and every shard then adopts the result. A change is complete
+//! when the replicas of all shards have applied it too. The response to CreateTopics waits for that, so a client can produce to
+//! the new topic at once (row 16 of `docs/kafka-behaviour.md`). The next change waits too, because it reuses a copy.
 
+use super::copies::SpareCopy;
 use super::{Metadata, logging};
 use bytes::Bytes;
-use ringlog_base::{NodeId, SortedMap, SortedSet, TopicId, TopicPartition};
+use ringlog_base::{SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
-use ringlog_security::sasl::Revocation;
 use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::{
-    ChangeScope, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares, ToTiering,
+    ChangeScope, MetadataChange, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares,
+    ToTiering,
 };
-use ringlog_shard_context::outbox::Outbox;
-use ringlog_wire::Str;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A shard pauses before it applies a change with more records than this. The first shard applies each change twice:
-/// to the quorum's copy of the metadata, and then to its own. The pause lets it serve clients in between.
+/// The first shard pauses before it applies a change with more records than this. It has just applied them to the quorum's
+/// copy of the metadata, and the pause lets it serve clients in between.
 const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
 const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
 
-/// A queued change.
-pub(super) enum MetadataChange {
-    /// Replace the metadata. The number is the last log entry that the new state includes.
+/// A queued step. Its number is the last entry of the metadata log that it includes.
+pub(super) enum Step {
+    /// On the first shard: replace the metadata.
     Install(u64, Bytes),
-    /// Apply the records of the log up to this entry.
-    Apply(u64, Arc<Vec<MetadataRecord>>),
+    /// On the first shard: apply records.
+    Apply(u64, Vec<MetadataRecord>),
+    /// On the other shards: read this state from now on.
+    Adopt(u64, Arc<ClusterState>, Arc<MetadataChange>),
     /// The metadata is unchanged, but a partition that couldn't be opened is tried again.
     Reopen(TopicPartition),
 }
 
 impl Metadata {
-    pub(super) fn queue(&self, change: MetadataChange) {
-        self.changes.borrow_mut().push_back(change);
-        self.changes_due.notify();
+    pub(super) fn queue(&self, step: Step) {
+        let mut steps = self.steps.borrow_mut();
+        match (steps.back_mut(), step) {
+            // Each step waits for all shards, so a burst of small changes is taken in one.
+            (Some(Step::Apply(last, queued)), Step::Apply(index, records))
+                if queued.len() + records.len() <= RECORDS_WITHOUT_PAUSE_MAX =>
+            {
+                *last = index;
+                queued.extend(records);
+            }
+            (_, step) => steps.push_back(step),
+        }
+        self.step_due.notify();
     }
 
-    fn next_change(&self) -> Option<MetadataChange> {
-        self.changes.borrow_mut().pop_front()
+    /// On the first shard: notes that a shard has adopted the newest state.
+    pub(super) fn count_adoption(&self) {
+        self.shards_behind.update(|count| count - 1);
+        self.step_due.notify();
     }
 
-    /// Applies queued changes until the shard ends.
+    fn next_step(&self) -> Option<Step> {
+        self.steps.borrow_mut().pop_front_if(|_| self.shards_behind.get() == 0)
+    }
+
+    /// Takes the queued steps until the shard ends.
     pub(super) async fn apply_task(self: Rc<Self>) {
+        let mut spare = SpareCopy::default();
         loop {
-            self.changes_due.notified().await;
-            while let Some(change) = self.next_change() {
-                if matches!(&change, MetadataChange::Apply(_, all) if all.len() > RECORDS_WITHOUT_PAUSE_MAX) {
+            self.step_due.notified().await;
+            while let Some(step) = self.next_step() {
+                if matches!(&step, Step::Apply(_, all) if all.len() > RECORDS_WITHOUT_PAUSE_MAX) {
                     self.node.world().sleep(LARGE_CHANGE_PAUSE).await;
                 }
-                self.apply_change(change).await;
+                self.take_step(step, &mut spare).await;
             }
         }
     }
 
-    async fn apply_change(&self, change: MetadataChange) {
-        let mut out = self.node.outbox();
-        let is_news = !matches!(change, MetadataChange::Reopen(_));
-        let heads = if let MetadataChange::Apply(_, records) = &change { new_heads(records) } else { None };
-        let (index, scope) = match change {
-            MetadataChange::Install(index, state) => (Some(index), self.install(state, &mut out)),
-            MetadataChange::Apply(index, records) => (Some(index), self.apply(&records, &mut out)),
-            MetadataChange::Reopen(partition) => (None, changed([], [partition], [])),
+    async fn take_step(&self, step: Step, spare: &mut SpareCopy) {
+        let node = self.node.id();
+        let (index, change) = match step {
+            Step::Install(index, state) => {
+                let state = ClusterState::decode(state).expect("the quorum sends valid metadata");
+                (index, self.share(index, self.view.change(|current| spare.install(current, state, node))))
+            }
+            Step::Apply(index, records) => {
+                (index, self.share(index, self.view.change(|current| spare.apply(current, records, node))))
+            }
+            Step::Adopt(index, state, change) => {
+                self.view.change(|current| *current = state);
+                (index, change)
+            }
+            Step::Reopen(partition) => {
+                let (partitions, brokers) = ([partition].into_iter().collect(), SortedSet::new());
+                return self
+                    .apply_to_replicas(ChangeScope::Changed { topics: Vec::new(), partitions, brokers })
+                    .await;
+            }
         };
+        self.announce(&change);
+        self.apply_to_replicas(change.scope.clone()).await;
+        self.report_applied(index, change.tier_heads.clone());
+    }
+
+    /// Has the other shards adopt the first shard's state.
+    fn share(&self, index: u64, change: MetadataChange) -> Arc<MetadataChange> {
+        let (state, change) = (self.view.change(|current| current.clone()), Arc::new(change));
+        self.shards_behind.set(self.node.every_shard().count());
+        self.node.with_outbox(|out| {
+            for shard in self.node.every_shard().filter(|shard| *shard != FIRST_SHARD) {
+                out.send(shard, ToMetadata::Adopt { index, state: state.clone(), change: change.clone() });
+            }
+        });
+        change
+    }
+
+    /// Tells the parts of this shard what has changed for them.
+    fn announce(&self, change: &MetadataChange) {
+        let mut out = self.node.outbox();
+        if !change.revocation.is_empty() {
+            out.send_local(ToRequests::Revoke(Box::new(change.revocation.clone())));
+        }
+        if change.changes_group_settings {
+            out.send_local(ToCoordinators::GroupSettingsChanged);
+            out.send_local(ToShares::SettingsChanged);
+        }
+        if let Some(deleted) = change.deleted_topics.clone() {
+            out.send_local(ToCoordinators::TopicsChanged { deleted });
+        }
         self.node.lease().note_records(self.node.view().read().applied());
         self.node.route(out);
-        if let Some(logger) = self.logger.as_ref().filter(|_| is_news) {
-            let now = self.node.world().mono();
-            let line = logger.borrow_mut().observe_partitions(now, &self.node.view().read(), &scope);
+        let Some(logger) = &self.logger else { return };
+        let (now, stops) = (self.node.world().mono(), self.shutdown.is_requested());
+        for in_service in &change.standings {
+            let line = logger.borrow_mut().observe_standing(now, *in_service, stops);
             logging::write(&self.node, line);
         }
-        let () =
-            self.node.ask(self.node.shard_id(), |from| ToPartitions::ApplyMetadata { from, scope }).await;
-        if let Some(index) = index {
-            self.report_applied(index, heads);
-        }
+        let line = logger.borrow_mut().observe_partitions(now, &self.node.view().read(), &change.scope);
+        logging::write(&self.node, line);
+    }
+
+    async fn apply_to_replicas(&self, scope: ChangeScope) {
+        self.node.ask(self.node.shard_id(), |from| ToPartitions::ApplyMetadata { from, scope }).await
     }
 
     /// Reports that the replicas of this shard have applied the metadata up to a log entry.
@@ -94,107 +156,4 @@ impl Metadata {
         out.send(FIRST_SHARD, ToMetadata::Applied { shard, index, records });
         self.node.route(out);
     }
-
-    /// Replaces the metadata. Except at start, this means that this node has missed some changes, so every topic may
-    /// have changed.
-    fn install(&self, state: Bytes, out: &mut Outbox) -> ChangeScope {
-        let state = ClusterState::decode(state).expect("the first shard sends valid metadata");
-        revoke(self.node.view().read().revoked_by(&state), out);
-        let after = topic_names(&state);
-        let before = topic_names(&self.view.replace(state));
-        self.log_standing([self.node.view().read().is_active(self.node.id())]);
-        if !self.installed.replace(true) {
-            return ChangeScope::Start;
-        }
-        let deleted = before.iter().filter(|(id, _)| !after.contains_key(id)).map(|(_, name)| name.clone());
-        out.send_local(ToCoordinators::TopicsChanged { deleted: deleted.collect() });
-        out.send_local(ToCoordinators::GroupSettingsChanged);
-        out.send_local(ToShares::SettingsChanged);
-        let topics: SortedSet<TopicId> = before.into_keys().chain(after.into_keys()).collect();
-        changed(topics, [], [])
-    }
-
-    fn apply(&self, records: &[MetadataRecord], out: &mut Outbox) -> ChangeScope {
-        let (mut topics, mut deleted) = (SortedSet::new(), Vec::new());
-        let (mut partitions, mut brokers) = (SortedSet::new(), SortedSet::new());
-        let (this, mut standings) = (self.node.id(), Vec::new());
-        let mut revocation = Revocation::default();
-        self.view.change(|view| {
-            for record in records {
-                if let MetadataRecord::RemoveTopic { topic } = record {
-                    deleted.extend(view.topic_by_id(*topic).map(|topic| topic.name.clone()));
-                }
-                view.add_revoked(record, &mut revocation);
-                view.apply(record);
-                brokers.extend(record.broker());
-                standings.extend(record.broker().filter(|id| *id == this).map(|id| view.is_active(id)));
-                match record.partition() {
-                    Some(partition) => partitions.extend([partition]),
-                    None => topics.extend(record.topic()),
-                }
-            }
-            if records.iter().any(MetadataRecord::changes_defaults) {
-                topics.extend(view.topics().map(|topic| topic.id));
-            }
-        });
-        revoke(revocation, out);
-        self.log_standing(standings);
-        if records.iter().any(|record| matches!(record, MetadataRecord::GroupConfigs { .. })) {
-            out.send_local(ToCoordinators::GroupSettingsChanged);
-            out.send_local(ToShares::SettingsChanged);
-        }
-        // ACLs decide which topics the regular expressions of consumers match.
-        let is_acl =
-            |record: &_| matches!(record, MetadataRecord::Acl { .. } | MetadataRecord::RemoveAcl { .. });
-        if !topics.is_empty() || records.iter().any(is_acl) {
-            out.send_local(ToCoordinators::TopicsChanged { deleted });
-        }
-        changed(topics, partitions, brokers)
-    }
-
-    /// Logs whether this broker was taken out of service or is back. `standings` says whether it was in service after
-    /// each change.
-    fn log_standing(&self, standings: impl IntoIterator<Item = bool>) {
-        let Some(logger) = &self.logger else { return };
-        let (now, stops) = (self.node.world().mono(), self.shutdown.is_requested());
-        for in_service in standings {
-            let line = logger.borrow_mut().observe_standing(now, in_service, stops);
-            logging::write(&self.node, line);
-        }
-    }
-}
-
-/// The partitions that get new heads; `None` if a record concerns more than the tier.
-fn new_heads(records: &[MetadataRecord]) -> Option<Vec<TopicPartition>> {
-    let mut heads = Vec::new();
-    for record in records {
-        match record {
-            MetadataRecord::TierHead { partition, .. } => heads.push(*partition),
-            MetadataRecord::TierStatus(_) => {}
-            _ => return None,
-        }
-    }
-    Some(heads)
-}
-
-fn revoke(revocation: Revocation, out: &mut Outbox) {
-    if !revocation.is_empty() {
-        out.send_local(ToRequests::Revoke(Box::new(revocation)));
-    }
-}
-
-fn changed(
-    topics: impl IntoIterator<Item = TopicId>,
-    partitions: impl IntoIterator<Item = TopicPartition>,
-    brokers: impl IntoIterator<Item = NodeId>,
-) -> ChangeScope {
-    ChangeScope::Changed {
-        topics: topics.into_iter().collect(),
-        partitions: partitions.into_iter().collect(),
-        brokers: brokers.into_iter().collect(),
-    }
-}
-
-fn topic_names(state: &ClusterState) -> SortedMap<TopicId, Str> {
-    state.topics().map(|topic| (topic.id, topic.name.clone())).collect()
 }

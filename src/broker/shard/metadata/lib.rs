@@ -1,6 +1,6 @@
 //! The cluster's metadata on this node.
 //!
-//! Every shard has a copy of the metadata and applies committed changes to it (`apply`). The changes come from the
+//! All shards read the same copy of the metadata (`copies`), and follow its changes (`apply`). The changes come from the
 //! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). The first shard also registers
 //! the broker (`registration`), with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker
 //! can lead partitions (`health`, `contact`, `shutdown`). It finds out how long the broker is sure to lead (`lease`), and how
@@ -10,6 +10,7 @@ mod apply;
 mod broker_epoch;
 mod clock;
 mod contact;
+mod copies;
 mod health;
 mod lease;
 mod logging;
@@ -17,7 +18,7 @@ mod quorum;
 mod registration;
 mod shutdown;
 
-use apply::MetadataChange;
+use apply::Step;
 use clock::ClockKeeper;
 pub use clock::{CLOCK_FILE, clock_file_at};
 use health::Health;
@@ -49,15 +50,15 @@ use std::time::Duration;
 /// Time between two checks whether there is something to log.
 const LOGGING_PAUSE: Duration = Duration::from_secs(1);
 
-/// This shard's copy of the metadata and, on the first shard, this node's part in the quorum.
+/// This shard's view of the metadata and, on the first shard, this node's part in the quorum.
 pub struct Metadata {
     node: Rc<NodeContext>,
     view: MetadataWriter,
-    /// Changes that aren't applied yet, in order.
-    changes: RefCell<VecDeque<MetadataChange>>,
-    changes_due: Notify,
-    /// Whether this shard has received the metadata since the process started.
-    installed: Cell<bool>,
+    /// The steps that this shard hasn't taken yet, in order.
+    steps: RefCell<VecDeque<Step>>,
+    step_due: Notify,
+    /// On the first shard: how many shards haven't applied the newest state to their replicas yet.
+    shards_behind: Cell<usize>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
     /// This node's part in the quorum; `None` except on the first shard.
@@ -94,9 +95,9 @@ impl Metadata {
         Rc::new(Metadata {
             node,
             view,
-            changes: RefCell::default(),
-            changes_due: Notify::default(),
-            installed: Cell::default(),
+            steps: RefCell::default(),
+            step_due: Notify::default(),
+            shards_behind: Cell::default(),
             health,
             shutdown,
             quorum,
@@ -159,9 +160,10 @@ impl Metadata {
 
     pub fn handle(self: &Rc<Self>, message: ToMetadata, out: &mut Outbox) {
         match message {
-            ToMetadata::Install { index, state } => self.queue(MetadataChange::Install(index, state)),
-            ToMetadata::Apply { index, records } => self.queue(MetadataChange::Apply(index, records)),
-            ToMetadata::Reopen(partition) => self.queue(MetadataChange::Reopen(partition)),
+            ToMetadata::Install { index, state } => self.queue(Step::Install(index, state)),
+            ToMetadata::Apply { index, records } => self.queue(Step::Apply(index, records)),
+            ToMetadata::Adopt { index, state, change } => self.queue(Step::Adopt(index, state, change)),
+            ToMetadata::Reopen(partition) => self.queue(Step::Reopen(partition)),
             ToMetadata::Controller(controller) => {
                 self.view.set_controller(controller);
             }
@@ -185,6 +187,7 @@ impl Metadata {
             }
             ToMetadata::Propose { from, commands } => self.quorum().propose(from, commands),
             ToMetadata::Applied { shard, index, records } => {
+                self.count_adoption();
                 self.quorum().shard_applied(shard, index, records);
             }
             ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),

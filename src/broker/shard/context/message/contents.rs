@@ -115,10 +115,25 @@ pub struct TxnMarkers {
     pub exists: Vec<bool>,
 }
 
+/// What a change of the metadata means for the parts of a shard.
+#[derive(Debug, Default)]
+pub struct MetadataChange {
+    pub scope: ChangeScope,
+    pub revocation: ringlog_security::sasl::Revocation,
+    /// The topics that are gone. `None` if no subscription can match other topics than before.
+    pub deleted_topics: Option<Vec<ringlog_wire::Str>>,
+    pub changes_group_settings: bool,
+    /// The partitions with new heads in the object store. `None` if more than the tier has changed.
+    pub tier_heads: Option<Vec<TopicPartition>>,
+    /// Whether this broker was in service after each record about it.
+    pub standings: Vec<bool>,
+}
+
 /// The replicas that a change of the metadata concerns.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub enum ChangeScope {
     /// All replicas, because the process has just started.
+    #[default]
     Start,
     Changed {
         topics: Vec<TopicId>,

@@ -85,7 +85,7 @@ impl MetadataQuorum {
     pub(crate) fn install_everywhere(&self, out: &mut Outbox) {
         let mut state = self.state.borrow_mut();
         if let Some((index, data)) = state.committed() {
-            state.publisher.install(self.node.every_shard(), index, &data, out);
+            state.publisher.install(self.node.every_shard(), index, data, out);
         }
     }
 

@@ -1,11 +1,10 @@
-//! Sends the committed metadata to every shard, and tracks what the shards have applied.
+//! Passes the committed metadata on to the shards, by way of the first one, and tracks what they have applied.
 
 use bytes::Bytes;
 use ringlog_base::{ShardId, SortedMap};
 use ringlog_cluster::MetadataRecord;
 use ringlog_shard_context::message::ToMetadata;
 use ringlog_shard_context::outbox::Outbox;
-use std::sync::Arc;
 
 /// How much of the metadata a shard has applied.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,22 +30,20 @@ impl Publisher {
         !self.applied.is_empty()
     }
 
-    /// Sends the whole metadata, as of an entry, to every shard.
+    /// Sends the whole metadata, as of an entry, to the shards.
     pub(super) fn install(
         &mut self,
         shards: impl Iterator<Item = ShardId>,
         index: u64,
-        state: &Bytes,
+        state: Bytes,
         out: &mut Outbox,
     ) {
         self.published = index;
         self.applied = shards.map(|shard| (shard, AppliedEntry::default())).collect();
-        for shard in self.applied.keys() {
-            out.send(*shard, ToMetadata::Install { index, state: state.clone() });
-        }
+        out.send_local(ToMetadata::Install { index, state });
     }
 
-    /// Sends the committed records up to an entry to every shard.
+    /// Sends the committed records up to an entry to the shards.
     pub(super) fn publish(&mut self, index: u64, records: Vec<MetadataRecord>, out: &mut Outbox) {
         if records.is_empty() || !self.is_installed() {
             return;
@@ -57,10 +54,7 @@ impl Publisher {
             }
         }
         self.published = index;
-        let records = Arc::new(records);
-        for shard in self.applied.keys() {
-            out.send(*shard, ToMetadata::Apply { index, records: records.clone() });
-        }
+        out.send_local(ToMetadata::Apply { index, records });
     }
 
     pub(super) fn note_applied(&mut self, shard: ShardId, index: u64, records: u64) {
@@ -87,8 +81,8 @@ mod tests {
     #[test]
     fn an_entry_is_applied_when_the_slowest_shard_has_applied_it() {
         let (mut publisher, mut out) = (Publisher::default(), Outbox::new(ShardId(0), Vec::new()));
-        publisher.install([0, 1].map(ShardId).into_iter(), 5, &Bytes::new(), &mut out);
-        assert_eq!(out.drain().count(), 2);
+        publisher.install([0, 1].map(ShardId).into_iter(), 5, Bytes::new(), &mut out);
+        assert_eq!(out.drain().count(), 1);
         // Entry 6 has no records, so the shards never report it.
         for (shard, applied) in [(0, 0), (1, 6)] {
             publisher.note_applied(ShardId(shard), 5, 40);
