@@ -96,7 +96,7 @@ impl RtWorld {
         exchange: Box<dyn Fn() -> bool>,
     ) -> Result<Self, StartError> {
         let ring = if conf.uses_uring {
-            Ring::on_uring(conf.large_rings)
+            Ring::on_uring(conf.large_rings, Arc::clone(&waker))
         } else {
             Ring::on_epoll(Arc::clone(&waker))
         };

@@ -1,13 +1,11 @@
-//! The backend for processes that may not use io_uring. The shard polls sockets with epoll and sends by itself, and
-//! threads make the calls on files (`file_threads`).
+//! The backend for processes that may not use io_uring. The shard polls sockets with epoll and sends by itself.
+//! Calls on files don't come here, because threads make them (`file_threads`).
 //!
 //! A descriptor is armed (`EPOLLONESHOT`) only while a poll waits for it, and the slot of a poll keeps the descriptor
 //! open. So no event can belong to a closed descriptor whose number has been used again, and a connection that isn't
 //! being read causes no events.
 
 use super::call::{Buffer, Call, Completion, SEND_FLAGS, Submission, result_of};
-use super::file_threads::FileThreads;
-use crate::thread_waker::ThreadWaker;
 use ringlog_base::{Order, SortedMap};
 use std::collections::VecDeque;
 use std::io;
@@ -15,7 +13,6 @@ use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of events that one turn takes from the kernel. The other events come first in the next turn.
@@ -38,13 +35,11 @@ pub(super) struct Epoll {
     /// The descriptors whose polls have changed since the last `submit`.
     to_arm: Vec<RawFd>,
     sends: Vec<Submission<Buffer>>,
-    files: FileThreads,
     completions: VecDeque<Completion>,
 }
 
 impl Epoll {
-    /// `shard_waker` ends the shard's sleep when a call on a file has completed.
-    pub(super) fn new(shard_waker: Arc<ThreadWaker>) -> io::Result<Self> {
+    pub(super) fn new() -> io::Result<Self> {
         // SAFETY: the call takes no pointers; the descriptor is new and has no other owner.
         let epoll = unsafe {
             match libc::epoll_create1(libc::EPOLL_CLOEXEC) {
@@ -57,25 +52,20 @@ impl Epoll {
             polls: SortedMap::new(),
             to_arm: Vec::new(),
             sends: Vec::new(),
-            files: FileThreads::new(shard_waker),
             completions: VecDeque::new(),
         })
     }
 
-    /// Begins a call on a file at once, and queues other calls until the next `submit`.
+    /// Queues a call on a socket until the next `submit`.
     pub(super) fn push(&mut self, Submission { slot, fd, call }: Submission) {
         match call {
-            Call::File(call) => self.completions.extend(self.files.begin(Submission { slot, fd, call })),
+            Call::File(_) => unreachable!("threads make the calls on files"),
             Call::Send(call) => self.sends.push(Submission { slot, fd, call }),
             Call::Poll(events) => {
                 self.polls.insert((fd, slot), events);
                 self.to_arm.push(fd);
             }
         }
-    }
-
-    pub(super) fn share_among_disks(&mut self, disks: usize) -> usize {
-        self.files.share_among_disks(disks)
     }
 
     pub(super) fn submit_sends(&mut self) {
@@ -102,7 +92,7 @@ impl Epoll {
     }
 
     pub(super) fn next_completion(&mut self) -> Option<Completion> {
-        self.files.next_completion().or_else(|| self.completions.pop_front())
+        self.completions.pop_front()
     }
 
     /// Sleeps until there are events; false if the time ends first. `epoll_wait` would round the time to milliseconds,
@@ -177,7 +167,7 @@ mod tests {
     const IN: u32 = libc::POLLIN as u32;
 
     fn epoll() -> Epoll {
-        Epoll::new(Arc::new(ThreadWaker::new().unwrap())).unwrap()
+        Epoll::new().unwrap()
     }
 
     fn poll(epoll: &mut Epoll, slot: usize, file: &impl AsRawFd, events: u32) {

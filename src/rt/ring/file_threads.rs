@@ -1,6 +1,8 @@
-//! The threads that read, write and flush files for a shard without io_uring. Each makes one call at a time, so their
-//! number is the depth of the shard's queue at the disk. They start on demand, run on the processors of their shard,
-//! and end with the shard.
+//! The threads that make a shard's durable writes, and without io_uring all its calls on files. Each makes one call at a time.
+//! They start on demand, run on the processors of their shard, and end with the shard.
+//!
+//! A durable write through io_uring is completed by a kernel worker on the processor that takes the disk's interrupt. If that
+//! processor is busy, the worker waits for milliseconds. A thread that blocks in the write is woken by the interrupt itself.
 
 use super::call::{Completion, FileCall, Submission, result_of};
 use crate::clock::take_short_slices;
@@ -35,6 +37,8 @@ pub(super) struct FileThreads {
     /// Completions, each with the number of its thread.
     results: Receiver<(usize, Completion)>,
     result_sender: SyncSender<(usize, Completion)>,
+    /// The completions of calls that the shard has made itself.
+    own_results: VecDeque<Completion>,
 }
 
 impl FileThreads {
@@ -49,6 +53,7 @@ impl FileThreads {
             waiting_others: VecDeque::new(),
             results,
             result_sender,
+            own_results: VecDeque::new(),
         }
     }
 
@@ -61,20 +66,22 @@ impl FileThreads {
     }
 
     /// Hands a call to a thread as soon as one is free. If the process may not start even one thread, the shard makes
-    /// the call itself, and gets its completion from this function.
-    pub(super) fn begin(&mut self, job: Job) -> Option<Completion> {
+    /// the call itself.
+    pub(super) fn begin(&mut self, job: Job) {
         if self.threads.is_empty() && !self.start_thread() {
-            return Some(perform(job));
+            return self.own_results.push_back(perform(job));
         }
         match job.call {
             FileCall::WriteDurable { .. } => self.waiting_durable.push_back(job),
             _ => self.waiting_others.push_back(job),
         }
         self.dispatch();
-        None
     }
 
     pub(super) fn next_completion(&mut self) -> Option<Completion> {
+        if self.idle.len() == self.threads.len() || !self.own_results.is_empty() {
+            return self.own_results.pop_front();
+        }
         let (thread, completion) = self.results.try_recv().ok()?;
         self.idle.push(thread);
         self.dispatch();
@@ -186,10 +193,10 @@ mod tests {
     fn a_durable_write_does_not_wait_behind_other_calls() {
         let mut threads = FileThreads::new(Arc::new(ThreadWaker::new().unwrap()));
         for slot in 0..100 {
-            assert!(threads.begin(Submission { slot, fd: -1, call: FileCall::SyncData }).is_none());
+            threads.begin(Submission { slot, fd: -1, call: FileCall::SyncData });
         }
         assert_eq!((threads.threads.len(), threads.waiting_others.len()), (CALLS_MAX, 100 - CALLS_MAX));
-        (100..110).for_each(|slot| assert!(threads.begin(durable_write(slot, -1)).is_none()));
+        (100..110).for_each(|slot| threads.begin(durable_write(slot, -1)));
         assert_eq!((threads.threads.len(), threads.waiting_durable.len()), (THREADS_MAX, 6));
         let mut completed: Vec<_> =
             (0..110).map(|_| wait(&mut threads)).map(|it| (it.slot, it.result)).collect();

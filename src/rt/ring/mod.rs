@@ -1,6 +1,6 @@
 //! The shard's queue of I/O operations: file I/O, small messages and socket readiness. Operations are submitted and
 //! completions reaped once per event-loop iteration (see `drive`). The backend is an io_uring (`uring`), or epoll and
-//! threads where the process may not use io_uring (`epoll`).
+//! threads where the process may not use io_uring (`epoll`). With both, threads make the durable writes (`file_threads`).
 //!
 //! glommio's reactor enters the kernel several times for each sleep and accepts only whole buffers that it allocated
 //! itself. With io_uring, this ring needs one system call per iteration. It writes from any block of the shard's arena,
@@ -29,6 +29,7 @@ use super::thread_waker::ThreadWaker;
 use bytes::Bytes;
 use call::{Buffer, Call, Completion, FileCall, Submission};
 use epoll::Epoll;
+use file_threads::FileThreads;
 use io_uring::{cqueue, opcode, types};
 use receive_pool::ReceivePool;
 use ringlog_base::Permit;
@@ -97,6 +98,7 @@ enum Backend {
 /// One shard's ring.
 pub(super) struct Ring {
     backend: Backend,
+    files: RefCell<FileThreads>,
     slots: RefCell<Vec<Slot>>,
     vacant_slots: RefCell<Vec<usize>>,
     /// Operations and readiness polls that aren't complete.
@@ -112,9 +114,10 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring on io_uring for the calling thread. Large queues need more locked memory.
-    pub(super) fn on_uring(large_queues: bool) -> io::Result<Rc<Self>> {
-        Ok(Self::on(Backend::Uring(Uring::new(large_queues)?)))
+    /// Creates a ring on io_uring for the calling thread. Large queues need more locked memory. The file threads wake the
+    /// shard with `shard_waker`.
+    pub(super) fn on_uring(large_queues: bool, shard_waker: Arc<ThreadWaker>) -> io::Result<Rc<Self>> {
+        Ok(Self::on(Backend::Uring(Uring::new(large_queues)?), shard_waker))
     }
 
     /// Checks that the process can create an io_uring and then lock another `spare_bytes` of memory.
@@ -122,14 +125,15 @@ impl Ring {
         Uring::new(false)?.check_locked_memory(spare_bytes)
     }
 
-    /// Creates a ring on epoll and threads. The threads wake the shard with `shard_waker`.
+    /// Creates a ring on epoll and threads.
     pub(super) fn on_epoll(shard_waker: Arc<ThreadWaker>) -> io::Result<Rc<Self>> {
-        Ok(Self::on(Backend::Epoll(RefCell::new(Epoll::new(shard_waker)?))))
+        Ok(Self::on(Backend::Epoll(RefCell::new(Epoll::new()?)), shard_waker))
     }
 
-    fn on(backend: Backend) -> Rc<Self> {
+    fn on(backend: Backend, shard_waker: Arc<ThreadWaker>) -> Rc<Self> {
         Rc::new(Ring {
             backend,
+            files: RefCell::new(FileThreads::new(shard_waker)),
             slots: RefCell::default(),
             vacant_slots: RefCell::default(),
             in_flight: Cell::new(0),
@@ -163,9 +167,12 @@ impl Ring {
 
     fn push(&self, slot: usize, fd: RawFd, call: Call) {
         let submission = Submission { slot, fd, call };
-        match &self.backend {
-            Backend::Uring(uring) => uring.push(&uring::entry(submission), &|| self.reap()),
-            Backend::Epoll(epoll) => epoll.borrow_mut().push(submission),
+        match (&self.backend, call) {
+            (Backend::Epoll(_), Call::File(call)) | (_, Call::File(call @ FileCall::WriteDurable { .. })) => {
+                self.files.borrow_mut().begin(Submission { slot, fd, call });
+            }
+            (Backend::Uring(uring), _) => uring.push(&uring::entry(submission), &|| self.reap()),
+            (Backend::Epoll(epoll), _) => epoll.borrow_mut().push(submission),
         }
     }
 
@@ -189,14 +196,7 @@ impl Ring {
         skip: usize,
     ) -> RingOp {
         self.has_small_commit.update(|has| has || from.len() <= SMALL_COMMIT_BYTES_MAX);
-        let write =
-            self.start_file_op(FileCall::WriteDurable { at, from: rest_of(from, skip) }, file, Some(from));
-        // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
-        // delay the write behind the sends queued in the meantime. With epoll, a file thread has begun the write.
-        if let Backend::Uring(_) = self.backend {
-            self.submit();
-        }
-        write
+        self.start_file_op(FileCall::WriteDurable { at, from: rest_of(from, skip) }, file, Some(from))
     }
 
     /// Flushes a file's data, like `fdatasync`.
@@ -271,9 +271,10 @@ impl Ring {
 
     /// Provides threads for the disks. Returns how many calls each disk may have in progress beside its durable writes.
     pub(super) fn share_among_disks(&self, disks: usize) -> usize {
+        let with_threads = self.files.borrow_mut().share_among_disks(disks);
         match &self.backend {
             Backend::Uring(uring) => uring.share_among_disks(disks),
-            Backend::Epoll(epoll) => epoll.borrow_mut().share_among_disks(disks),
+            Backend::Epoll(_) => with_threads,
         }
     }
 
@@ -331,10 +332,10 @@ impl Ring {
     pub(super) fn reap(&self) -> usize {
         let mut count = 0;
         loop {
-            let next = match &self.backend {
+            let next = self.files.borrow_mut().next_completion().or_else(|| match &self.backend {
                 Backend::Uring(uring) => uring.next_completion(),
                 Backend::Epoll(epoll) => epoll.borrow_mut().next_completion(),
-            };
+            });
             let Some(completion) = next else { return count };
             count += 1;
             if completion.slot != NO_SLOT {

@@ -67,7 +67,7 @@ impl Uring {
     }
 
     /// The kernel makes all calls on files on worker threads, and allows only four for each processor by default. With this
-    /// limit, a durable write finds a worker even if all other calls hang.
+    /// limit, a call finds a worker even if the calls on all other disks hang.
     pub(super) fn share_among_disks(&self, disks: usize) -> usize {
         let mut limits = [u32::try_from(2 * DISK_CALLS_MAX * disks).unwrap_or(u32::MAX), 0];
         // Linux before 5.15 keeps its default.
@@ -142,9 +142,7 @@ pub(super) fn entry(Submission { slot, fd, call }: Submission) -> squeue::Entry 
         Call::File(FileCall::Write { at, from }) => {
             opcode::Write::new(fd, from.start, from.len).offset(at).build()
         }
-        Call::File(FileCall::WriteDurable { at, from }) => {
-            opcode::Write::new(fd, from.start, from.len).offset(at).rw_flags(libc::RWF_DSYNC).build()
-        }
+        Call::File(FileCall::WriteDurable { .. }) => unreachable!("threads make the durable writes"),
         Call::File(FileCall::SyncData) => opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build(),
         Call::File(FileCall::SyncAll) => opcode::Fsync::new(fd).build(),
         Call::Send(from) => opcode::Send::new(fd, from.start, from.len).flags(SEND_FLAGS).build(),

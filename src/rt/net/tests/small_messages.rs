@@ -3,6 +3,7 @@
 use super::{IDLE, Server, assert_echoed, echo, frame};
 use crate::ring::Ring;
 use crate::ring_access::{backend_from_environment, check_ring_access};
+use crate::thread_waker::ThreadWaker;
 use bytes::Bytes;
 use ringlog_conf::IoBackend;
 use ringlog_io::NetError;
@@ -15,11 +16,18 @@ const FLOOD_REQUEST_BYTES: usize = 13;
 const FLOOD_BYTES: usize = 40 << 20;
 
 /// Responds in one piece, as the broker does to a Produce request.
-fn echo_in_one_piece(request: Bytes) -> Vec<Bytes> {
+pub(super) fn echo_in_one_piece(request: Bytes) -> Vec<Bytes> {
     match request.len() {
         FLOOD_REQUEST_BYTES => vec![vec![7; FLOOD_BYTES].into()],
         _ => vec![echo(request).concat().into()],
     }
+}
+
+/// Whether the shards of these tests have multishot receives.
+pub(super) fn can_receive() -> bool {
+    backend_from_environment().unwrap() != IoBackend::Epoll
+        && check_ring_access().is_ok()
+        && Ring::on_uring(false, ThreadWaker::new().unwrap().into()).unwrap().can_receive()
 }
 
 fn start(name: &str) -> Server {
@@ -49,10 +57,7 @@ fn a_connection_changes_between_small_and_large_frames() {
         });
     }
     let by_ring = server.end()[0].ring_receives_total;
-    let can_receive = backend_from_environment().unwrap() != IoBackend::Epoll
-        && check_ring_access().is_ok()
-        && Ring::on_uring(false).unwrap().can_receive();
-    assert_eq!(by_ring >= 10 * sizes.len() as u64, can_receive, "{by_ring}");
+    assert_eq!(by_ring >= 10 * sizes.len() as u64, can_receive(), "{by_ring}");
 }
 
 #[test]
