@@ -136,14 +136,15 @@ impl Socket {
 
     /// Receives the bytes as the peer sent them, without decrypting them.
     pub(super) fn receive_raw(&self, into: &mut [u8]) -> Option<io::Result<usize>> {
-        if self.arrivals.is_in_use() {
-            return self.take_arrivals(into);
-        }
-        if self.is_drained.get() {
-            return None;
-        }
-        let (received, requested) = (sys::receive(self.fd(), into), into.len());
-        self.update_drained(received.as_ref(), requested);
+        let received = if self.arrivals.is_in_use() {
+            self.take_arrivals(into)
+        } else if self.is_drained.get() {
+            None
+        } else {
+            let received = sys::receive(self.fd(), into);
+            self.update_drained(received.as_ref(), into.len());
+            received
+        };
         if let Some(Ok(bytes)) = received {
             self.encrypted_bytes.set(self.encrypted_bytes.get() + bytes);
         }
@@ -202,13 +203,24 @@ impl Socket {
         }
     }
 
-    pub(super) fn is_plaintext(&self) -> bool {
-        self.tls.borrow().is_none()
+    /// Sends a small message like `sys::send` or `send_tls`, but batched in one system call with the other small messages of
+    /// this event-loop iteration.
+    pub(super) async fn send_with_turn(&self, message: Bytes) -> Option<io::Result<usize>> {
+        let record = match self.tls() {
+            None => None,
+            Some(mut tls) => match tls.begin_ring_send(self, &message) {
+                None => return tls.send(self, &[message], 0),
+                record => record,
+            },
+        };
+        let sent = self.send_through_ring(record.clone().unwrap_or(message)).await;
+        match record.zip(self.tls()) {
+            Some((record, mut tls)) => tls.end_ring_send(self, &record, sent.unwrap_or(Ok(0))),
+            None => sent,
+        }
     }
 
-    /// Sends plaintext like `sys::send`, but batched in one system call with the other small messages of this
-    /// event-loop iteration.
-    pub(super) async fn send_with_turn(&self, bytes: Bytes) -> Option<io::Result<usize>> {
+    async fn send_through_ring(&self, bytes: Bytes) -> Option<io::Result<usize>> {
         let result = self.net.ring.send(&self.socket, bytes).await;
         let failed = |_| sys::none_if_would_block(io::Error::from_raw_os_error(-result));
         usize::try_from(result).map_or_else(failed, |bytes| Some(Ok(bytes)))
@@ -237,7 +249,7 @@ impl Socket {
         let tls_deadline = self.tls().map(|tls| tls.deadline(&self.net.limits));
         let deadline = tls_deadline.map_or(deadline, |tls| tls.min(deadline));
         let _deadline = self.deadlines.set(deadline);
-        if self.is_plaintext() {
+        if self.tls().is_none_or(|tls| !tls.is_handshaking()) {
             self.arrivals.start_if_small(&self.net.ring, &self.socket);
         }
         match self.arrivals.is_in_use() {

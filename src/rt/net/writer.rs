@@ -76,7 +76,7 @@ impl SocketWriter {
         let net = self.socket.net();
         let sent = loop {
             let attempt = match pieces {
-                [only] if only.len() <= SMALL_BYTES_MAX && self.socket.is_plaintext() => {
+                [only] if only.len() <= SMALL_BYTES_MAX => {
                     self.socket.send_with_turn(only.slice(skip..)).await
                 }
                 _ => {

@@ -125,6 +125,32 @@ fn frames_of_every_size_come_back_with_both_versions() {
 }
 
 #[test]
+fn small_frames_use_the_ring_across_key_updates_and_a_full_socket() {
+    let authority = Authority::new("ca");
+    let tls = Some(authority.broker(None));
+    let server = Server::start_listener("tls-small", (IDLE, small_messages::echo_in_one_piece), tls, |_| {});
+    let mut client = authority.connect(&server, &[&TLS13], None);
+    for round in 0..100 {
+        if round % 10 == 9 {
+            client.conn.refresh_traffic_keys().unwrap();
+        }
+        exchange(&mut client, if round == 50 { 100_000 } else { 100 }).unwrap();
+    }
+    let frames: Vec<u8> = (0..8000).flat_map(|seed| frame(3001, seed)).collect();
+    client.conn.set_buffer_limit(None);
+    client.conn.writer().write_all(&frames).unwrap();
+    let (mut records, mut sender) = (Vec::new(), client.sock.try_clone().unwrap());
+    while client.conn.write_tls(&mut records).unwrap() > 0 {}
+    std::thread::scope(|scope| {
+        scope.spawn(|| sender.write_all(&records).unwrap());
+        std::thread::sleep(Duration::from_millis(300));
+        assert_echoed(&mut client, &frames);
+    });
+    let by_ring = server.end()[0].ring_receives_total;
+    assert_eq!(by_ring >= 50, small_messages::can_receive(), "{by_ring}");
+}
+
+#[test]
 fn records_may_come_a_byte_at_a_time() {
     let authority = Authority::new("ca");
     let server = start("tls-bytes", authority.broker(None), |_| {});

@@ -8,7 +8,7 @@ use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
 use crate::net::stream::Socket;
 use crate::net::{NetLimits, sys};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -52,6 +52,8 @@ pub(crate) struct TlsSocket {
     unsent: BytesMut,
     /// Size of the data in `unsent` before it was encrypted.
     unsent_plaintext: usize,
+    /// Whether the ring is sending a record. Until it has finished, later bytes wait in `unsent`.
+    is_ring_sending: bool,
     failure: Option<TlsError>,
 }
 
@@ -64,6 +66,7 @@ impl TlsSocket {
             began: Some(now),
             unsent: BytesMut::new(),
             unsent_plaintext: 0,
+            is_ring_sending: false,
             failure: None,
         }
     }
@@ -192,14 +195,54 @@ impl TlsSocket {
         let sent = if self.unsent_plaintext > 0 {
             self.transmit(socket, &[])
         } else {
-            let mut buffer = socket.net().tls_buffers.encrypted.borrow_mut();
-            buffer.resize(SEND_RECORDS * (RECORD_BYTES + RECORD_OVERHEAD_MAX), 0);
-            let encrypted = self.session.encrypt(pieces, skip, &mut self.pending, &mut buffer);
-            encrypted.map_err(io::Error::other).and_then(|(plaintext, bytes)| {
-                self.unsent_plaintext = plaintext;
-                self.transmit(socket, &buffer[..bytes])
-            })
+            self.encrypt(socket, pieces, skip).and_then(|records| self.transmit(socket, &records))
         };
+        self.count_sent(sent)
+    }
+
+    /// Encrypts a small message for the ring to send, after which `end_ring_send` must be called. `None` if the message has to
+    /// go through `send`, because earlier bytes are waiting or the session has failed.
+    pub(crate) fn begin_ring_send(&mut self, socket: &Socket, message: &Bytes) -> Option<Bytes> {
+        if self.failure.is_some() || self.unsent_plaintext > 0 || !self.unsent.is_empty() {
+            return None;
+        }
+        let record = self.encrypt(socket, std::slice::from_ref(message), 0).ok()?;
+        self.is_ring_sending = true;
+        Some(Bytes::copy_from_slice(&record))
+    }
+
+    /// Keeps the part of the record that the socket hasn't accepted. The result is that of `send`.
+    pub(crate) fn end_ring_send(
+        &mut self,
+        socket: &Socket,
+        record: &[u8],
+        sent: io::Result<usize>,
+    ) -> Option<io::Result<usize>> {
+        self.is_ring_sending = false;
+        let sent = sent.and_then(|bytes| {
+            let later = std::mem::replace(&mut self.unsent, BytesMut::from(&record[bytes..]));
+            self.transmit(socket, &later)
+        });
+        self.count_sent(sent)
+    }
+
+    /// Encrypts the first records of a message into the shard's buffer.
+    fn encrypt<'a>(
+        &mut self,
+        socket: &'a Socket,
+        pieces: &[Bytes],
+        skip: usize,
+    ) -> io::Result<RefMut<'a, [u8]>> {
+        let mut buffer = socket.net().tls_buffers.encrypted.borrow_mut();
+        buffer.resize(SEND_RECORDS * (RECORD_BYTES + RECORD_OVERHEAD_MAX), 0);
+        let encrypted = self.session.encrypt(pieces, skip, &mut self.pending, &mut buffer);
+        let (plaintext, bytes) = encrypted.map_err(io::Error::other)?;
+        self.unsent_plaintext = plaintext;
+        Ok(RefMut::map(buffer, |buffer| &mut buffer[..bytes]))
+    }
+
+    /// The plaintext that counts as sent after an attempt to transmit it.
+    fn count_sent(&mut self, sent: io::Result<()>) -> Option<io::Result<usize>> {
         match sent {
             Ok(()) if !self.unsent.is_empty() => None,
             Ok(()) => Some(Ok(std::mem::take(&mut self.unsent_plaintext))),
@@ -209,6 +252,10 @@ impl TlsSocket {
 
     /// Sends the bytes in `unsent` and then `bytes`. Whatever the socket doesn't accept is stored in `unsent`.
     fn transmit(&mut self, socket: &Socket, bytes: &[u8]) -> io::Result<()> {
+        if self.is_ring_sending {
+            self.unsent.extend_from_slice(bytes);
+            return Ok(());
+        }
         while !self.unsent.is_empty() {
             match sys::send_bytes(socket.fd(), &self.unsent) {
                 Some(sent) => self.unsent.advance(sent?),
