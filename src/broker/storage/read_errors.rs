@@ -104,7 +104,7 @@ impl ReadErrors {
 }
 
 /// The reads that have failed since `ReadErrors::watch`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ReadWatch(Rc<Failures>);
 
 impl ReadWatch {

@@ -104,6 +104,11 @@ impl JournaledLog {
         segment.next = segment.next.max(part.next.unwrap_or(base));
     }
 
+    /// Adds the pieces that another shard's journal has of this log. They are of other runs, because a log has one owner in each run.
+    pub fn add_runs(&mut self, other: JournaledLog) {
+        self.0.extend(other.0);
+    }
+
     /// The generation of the newest piece.
     #[must_use]
     pub fn newest_generation(&self) -> Option<Generation> {

@@ -1,4 +1,4 @@
-//! Reads one chain at a start, and marks the logs that may have had entries in its damaged or missing parts.
+//! Reads the chains at a start, and marks the logs that may have had entries in their damaged or missing parts.
 
 use super::{Heads, LOST_FILE_NAME, Start};
 use crate::StorageError;
@@ -7,7 +7,7 @@ use crate::journal::data_file_at;
 use crate::journal::walk::Walk;
 use crate::log::{open_if_present, read_checkpoint};
 use ringlog_base::ids::owner_shard;
-use ringlog_base::{ShardId, SortedMap};
+use ringlog_base::{ShardId, SortedMap, join_all};
 use ringlog_io::{File, IoError};
 use ringlog_log::journal::{
     Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, JournalName, LostEntries,
@@ -18,6 +18,9 @@ use std::path::Path;
 /// How far a file is searched after its last entry, unless entries are known to be missing. It exceeds the entries that
 /// are written at a time.
 const SEARCH_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64;
+
+/// The most journals of a directory that are read at the same time. Each needs buffers of some megabytes.
+const READERS_MAX: u16 = 16;
 
 /// The name of the same marker while the cause is a missing file of a chain. The file's return removes this marker.
 fn provisional_marker(ChainId { run, shard, lane }: ChainId) -> String {
@@ -32,6 +35,39 @@ struct Walked {
 }
 
 impl Start<'_> {
+    /// Reads the journals of the shards side by side, so that a start doesn't wait for the disk once for each of them. Each chain
+    /// comes with whether its end is known. Returns the heads with their true ends.
+    pub(super) async fn read_chains(
+        &mut self,
+        chains: &[(ChainHead, bool)],
+        heads: &Heads,
+    ) -> Result<Vec<ChainHead>, StorageError> {
+        let mut by_reader = SortedMap::<u16, Vec<_>>::new();
+        chains.iter().for_each(|it| by_reader.entry(it.0.chain().shard % READERS_MAX).or_default().push(*it));
+        let read = |chains: Vec<(ChainHead, bool)>| {
+            let (mut reader, mut read) =
+                (Start { damaged: 0, missing: Vec::new(), ..self.clone() }, Vec::new());
+            async move {
+                for (head, has_ended) in chains {
+                    read.push(match head.reported {
+                        ChainHead::LACKS_HEAD => reader.read_returned_chain(head, heads).await?,
+                        _ => reader.read_chain(head, has_ended).await?,
+                    });
+                }
+                Ok::<_, StorageError>((reader, read))
+            }
+        };
+        let mut all = Vec::new();
+        for outcome in join_all(by_reader.into_values().map(read)).await {
+            let (reader, read) = outcome?;
+            reader.logs.into_iter().for_each(|(key, log)| self.logs.entry(key).or_default().add_runs(log));
+            self.damaged += reader.damaged;
+            self.missing.extend(reader.missing);
+            all.extend(read);
+        }
+        Ok(all)
+    }
+
     /// Marks the logs of chains that are missing with their head. Returns the chains for the manifest, which awaits them.
     pub(super) async fn report_missing(
         &mut self,
@@ -63,7 +99,7 @@ impl Start<'_> {
     }
 
     /// Reads a chain that was missing with its head, if that head is back.
-    pub(super) async fn read_returned_chain(
+    async fn read_returned_chain(
         &mut self,
         awaited: ChainHead,
         heads: &Heads,

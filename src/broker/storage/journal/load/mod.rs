@@ -68,6 +68,7 @@ pub(crate) struct ReplayPlan<'a> {
 }
 
 /// A start in progress.
+#[derive(Clone)]
 struct Start<'a> {
     files: &'a Files,
     plan: ReplayPlan<'a>,
@@ -105,13 +106,9 @@ pub(crate) async fn replay(
         manifest.as_ref().map(|it| it.journal).or(heads.values().find_map(|it| Some(it.0.as_ref()?.journal)));
     // A manifest that is older than other files is a stale copy.
     let manifest = manifest.filter(|it| Some(it.run) == last_run);
-    let (mut chains, mut was_clean) = (Vec::new(), plan.was_clean);
-    for (head, has_ended) in start.chains_to_read(manifest.as_ref(), &heads, &mut was_clean).await? {
-        chains.push(match head.reported {
-            ChainHead::LACKS_HEAD => start.read_returned_chain(head, &heads).await?,
-            _ => start.read_chain(head, has_ended).await?,
-        });
-    }
+    let mut was_clean = plan.was_clean;
+    let to_read = start.chains_to_read(manifest.as_ref(), &heads, &mut was_clean).await?;
+    let mut chains = start.read_chains(&to_read, &heads).await?;
     start.remove_unused(&chains).await?;
     chains.retain(ChainHead::needs_replay);
     chains.order_by_key(ChainHead::chain);
