@@ -32,8 +32,10 @@ pub struct RtConf {
     pub shards: u16,
     /// Only this many shards, the first ones, have memory for files.
     pub owners: u16,
-    /// Whether to pin each shard to one processor. Shards are never pinned if there are more processors than shards.
+    /// Whether to pin each shard to one processor.
     pub pin: bool,
+    /// The processors to pin the shards to, however many they are. Empty for all that the process may use.
+    pub processors: Vec<usize>,
     /// Whether the shards use io_uring. `None` takes the choice from `RINGLOG_IO_BACKEND`, for programs without the
     /// broker's settings.
     pub backend: Option<IoBackend>,
@@ -96,6 +98,7 @@ impl RtConf {
             shards,
             owners: shards,
             pin: true,
+            processors: Vec::new(),
             backend: None,
             logs_fallback: false,
             spin: Duration::ZERO,

@@ -9,6 +9,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `conf`, `start`, `run` | configuration; checks before the start; starting the shards and waiting for them |
+//! | `topology` | which processor each shard gets |
 //! | `patience` | blocking work on disks that may hang, before the shards serve |
 //! | `ring_access` | whether this process may use io_uring, and why not |
 //! | `executor` | runs the tasks of a shard without io_uring |
@@ -61,6 +62,7 @@ mod stop;
 mod testing;
 mod thread_waker;
 mod timers;
+mod topology;
 mod world;
 
 pub use children::ChildProcesses;
@@ -93,4 +95,5 @@ pub use start::{
 };
 pub use stop::{Stop, StopSignals, spawn_helper};
 pub use thread_waker::TickTrigger;
+pub use topology::forbidden_processors;
 pub use world::RtWorld;

@@ -8,9 +8,10 @@ use super::memory::ArenaMap;
 use super::mesh::{MeshSetup, RtMesh, mesh_setups};
 use super::ring_access::{backend_from_environment, check_ring_access, explain_failed_start};
 use super::spin::SpinPolicy;
-use super::start::{PreparedConf, StartError, pin_thread, prepare, processors, processors_to_pin};
+use super::start::{PreparedConf, StartError, prepare};
 use super::stop::{SignalWaiter, StopSignals};
 use super::thread_waker::ThreadWaker;
+use super::topology::{allowed_processors, describe, in_shard_order, pin_thread};
 use super::world::{RtWorld, spawn};
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, PoolPlacement};
 use ringlog_base::ShardId;
@@ -174,11 +175,7 @@ struct Shards {
 fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) -> Result<Shards, StartError> {
     let gate = Arc::new(StartGate::default());
     let (sender, statuses) = channel();
-    let processors = if conf.pin {
-        processors_to_pin(conf.shards, processors(), super::start::first_sibling)
-    } else {
-        Vec::new()
-    };
+    let processors = processors_to_pin(conf, prepared);
     let wakers = (0..conf.shards).map(|_| ThreadWaker::new().map(Arc::new)).collect::<Result<Vec<_>, _>>();
     let wakers = wakers.map_err(StartError::Ring)?;
     let mut threads = Vec::new();
@@ -206,6 +203,19 @@ fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) ->
             Err(failed.and(join_all(threads)).err().unwrap_or(StartError::Panicked))
         }
     }
+}
+
+/// The processor for each shard. Empty if the shards aren't to be pinned.
+///
+/// Without a list, shards aren't pinned if there are fewer shards than processors, as in a container with a CPU limit. Pinning
+/// would then put every broker on the machine on the same few processors.
+fn processors_to_pin(conf: &RtConf, prepared: &PreparedConf) -> Vec<usize> {
+    let ids = if conf.processors.is_empty() { allowed_processors() } else { conf.processors.clone() };
+    if !conf.pin || conf.processors.is_empty() && usize::from(conf.shards) < ids.len() {
+        return Vec::new();
+    }
+    let working = prepared.dirs.iter().filter(|dir| dir.root.is_some());
+    in_shard_order(describe(&ids, working.map(|dir| dir.path.clone())), conf.owners)
 }
 
 enum ShardThread {

@@ -1,9 +1,6 @@
 //! Checks the requirements of the runtime before the shards start. Each error says what to change.
 #![expect(clippy::disallowed_methods, reason = "the data directory is probed before any shard runs")]
-#![expect(
-    unsafe_code,
-    reason = "rlimits, statfs, statx and the thread's CPU set have no safe wrapper in std"
-)]
+#![expect(unsafe_code, reason = "rlimits, statfs and statx have no safe wrapper in std")]
 
 use super::clock::ProcessClock;
 use super::conf::RtConf;
@@ -230,56 +227,6 @@ fn prepare_dirs(conf: &RtConf, descriptors: u64) -> Result<Vec<PreparedDir>, Sta
     Ok(or_offline.collect())
 }
 
-/// The processors that this process may use, in ascending order.
-pub(super) fn processors() -> Vec<usize> {
-    let mut set = MaybeUninit::<libc::cpu_set_t>::zeroed();
-    // SAFETY: the call fills a set of the size passed to it; a set of all zeros is valid as well.
-    let set = unsafe {
-        libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), set.as_mut_ptr());
-        set.assume_init()
-    };
-    let count = usize::try_from(libc::CPU_SETSIZE).unwrap_or(0);
-    // SAFETY: `processor` is below CPU_SETSIZE.
-    (0..count).filter(|&processor| unsafe { libc::CPU_ISSET(processor, &set) }).collect()
-}
-
-/// Pins the calling thread to one of `processors()`.
-pub(super) fn pin_thread(processor: usize) {
-    // SAFETY: all zeros is an empty set, `processor` is below CPU_SETSIZE, and the kernel only reads the set. If the
-    // call fails, the thread stays unpinned.
-    unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(processor, &mut set);
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set);
-    }
-}
-
-/// The processor for each shard, in shard order. Empty if the shards aren't to be pinned.
-///
-/// Shards aren't pinned if there are fewer shards than processors, as in a container with a CPU limit. Pinning would
-/// then put every broker on the machine on the same first few processors.
-pub(super) fn processors_to_pin(
-    shards: u16,
-    processors: Vec<usize>,
-    first_sibling: fn(usize) -> Option<usize>,
-) -> Vec<usize> {
-    if usize::from(shards) < processors.len() {
-        return Vec::new();
-    }
-    // The first shards own the partitions, so each of them gets a core before any core gets a second shard.
-    let is_second = |processor: &usize| first_sibling(*processor).is_some_and(|first| first != *processor);
-    let (seconds, firsts): (Vec<_>, Vec<_>) = processors.into_iter().partition(is_second);
-    [firsts, seconds].concat()
-}
-
-/// The lowest processor of the same core. `None` if the topology is hidden.
-pub(super) fn first_sibling(processor: usize) -> Option<usize> {
-    let list =
-        fs::read_to_string(format!("/sys/devices/system/cpu/cpu{processor}/topology/thread_siblings_list"))
-            .ok()?;
-    list.trim().split([',', '-']).next()?.parse().ok()
-}
-
 /// The lowest limit on file descriptors under which these shards serve some clients. Clients can't use its last quarter.
 #[must_use]
 pub fn descriptors_needed(shards: u16, owners: u16, dirs: usize) -> u64 {
@@ -428,14 +375,5 @@ mod tests {
         let status = fs::read_to_string("/proc/self/status").unwrap();
         let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
         assert!(size.trim().parse::<u64>().unwrap() >= descriptors_max().min(DESCRIPTOR_TABLE_LENGTH));
-    }
-
-    #[test]
-    fn brokers_that_share_a_machine_do_not_crowd_its_first_processors() {
-        assert_eq!(processors_to_pin(2, vec![4, 5], |_| None), [4, 5]);
-        assert_eq!(processors_to_pin(3, vec![4, 5], |_| None), [4, 5]);
-        assert_eq!(processors_to_pin(2, (0..64).collect(), Some), [0; 0]);
-        assert_eq!(processors_to_pin(4, vec![0, 1, 2, 3], |it| Some(it / 2 * 2)), [0, 2, 1, 3]);
-        assert_eq!(processors_to_pin(4, vec![0, 1, 2, 3], |it| Some(it % 2)), [0, 1, 2, 3]);
     }
 }

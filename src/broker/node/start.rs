@@ -205,7 +205,7 @@ fn runtime_conf(
     let mut rt = RtConf::new(shards, &dirs[0]);
     (rt.owners, rt.more_dirs) = (owners, dirs[1..].to_vec());
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
-    rt.spin = conf.spin;
+    (rt.spin, rt.processors) = (conf.spin, conf.processors.clone());
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
     rt.file_memory_bytes = memory / usize::from(owners) + FILE_MEMORY_BYTES;

@@ -13,6 +13,7 @@ use super::remote::RemoteSettings;
 use super::schema_registry::SchemaRegistrySettings;
 use super::unused::unused_overrides;
 use ringlog_base::NodeId;
+use std::num::NonZero;
 use std::time::Duration;
 
 /// What an acknowledgement guarantees.
@@ -177,6 +178,8 @@ pub struct BrokerConf {
     pub initial: InitialState,
     /// Number of shards; 0 for one per core.
     pub shards: u16,
+    /// The processors for the shards; empty for all that the process may use.
+    pub processors: Vec<usize>,
     /// The shards that own partitions; 0 if the disks decide.
     pub partition_shards: u16,
     pub durability: DurabilityLevel,
@@ -259,6 +262,7 @@ impl BrokerConf {
         let schema_registry = SchemaRegistrySettings::of(&layers, &mut problems);
         let remote = RemoteSettings::of(&layers, cluster.has_peers(), &mut problems);
         let initial = InitialState::of(&layers, cluster.has_peers(), &mut problems);
+        let processors = super::processors::of(&layers, &mut problems);
         if !problems.is_empty() {
             return Err(problems.into_iter().map(|problem| layers.with_variable(problem)).collect());
         }
@@ -273,14 +277,13 @@ impl BrokerConf {
             data_dir: layers.log_dirs().remove(0),
             log_dirs: layers.log_dirs(),
             shards: u16::try_from(int("shards")).expect("checked"),
+            processors,
             partition_shards: u16::try_from(int("partition.shards")).expect("checked"),
             durability: durability_level(layers.value("durability").0),
             compression_type: layers.value("compression.type").0.to_owned(),
             flush_scope: flush_scope(layers.value("flush.scope").0),
             fetch_disk_reads: size("fetch.disk.reads"),
-            journal_bytes: Some(int("journal.bytes").unsigned_abs())
-                .filter(|bytes| *bytes > 0)
-                .unwrap_or(u64::MAX),
+            journal_bytes: NonZero::new(int("journal.bytes").unsigned_abs()).map_or(u64::MAX, NonZero::get),
             audit_bytes: int("audit.log.bytes").unsigned_abs(),
             journal_erase_within: Duration::from_millis(int("journal.erase.ms").unsigned_abs()),
             journal_sorts_for_reads: layers.value("journal.sort.for.reads").0 == "true",

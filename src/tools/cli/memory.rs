@@ -4,7 +4,7 @@
 
 use ringlog_conf::{BrokerConf, ConfigLayers};
 use ringlog_node::{owner_count, shard_count};
-use ringlog_rt::{descriptors_max, descriptors_needed};
+use ringlog_rt::{descriptors_max, descriptors_needed, forbidden_processors};
 use ringlog_schemas::DECODING_BYTES_MAX;
 use std::path::{Path, PathBuf};
 
@@ -28,6 +28,10 @@ pub(super) fn default_bytes() -> u64 {
 pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String>> {
     let is_default = layers.value("memory.bytes").0.parse() == Ok(0u64);
     let mut conf = BrokerConf::check(layers, default_bytes())?;
+    if let [first, ..] = forbidden_processors(&conf.processors)[..] {
+        let remedy = "see `lscpu`, and the CPU set of the service or container";
+        return Err(vec![format!("processors: this process may not use processor {first}; {remedy}")]);
+    }
     if conf.shards == 0 {
         let (owners, files_max) = (owner_count(&conf), descriptors_max() / 2);
         let by_files = (2..=shard_count(&conf)).take_while(|shards| {
