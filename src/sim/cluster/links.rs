@@ -48,6 +48,14 @@ pub(super) fn run_with(
     }
     run_with_settings(&Exec::new(seed), LAYOUT, &settings, async |cluster| {
         cluster.nodes.iter().for_each(SimNode::launch);
+        // A broker that isn't in service yet when a topic is created never becomes a preferred leader.
+        let all_serve = async || match super::router::Router::new(cluster.clone()).any() {
+            Some(client) => super::router::metadata(&client, LARGE)
+                .await
+                .is_some_and(|it| it.brokers.len() == cluster.nodes.len()),
+            None => false,
+        };
+        health::wait_until(&cluster, "all brokers are in service", all_serve).await;
         for (topic, partitions) in [(LARGE, partitions), (SMALL, 3)] {
             // Hundreds of tiny segments would take most of the time of these scenarios, which are about the network.
             cluster.create_topic_with(topic, partitions, 8192).await;
