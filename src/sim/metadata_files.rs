@@ -107,6 +107,7 @@ fn a_running_node_repairs_one_copy_of_its_metadata_before_the_other_is_damaged()
     with_topic(async |run, disk| {
         flip_bit(disk, "./metadata.journal.copy").await;
         run.exec.sleep(Duration::from_secs(60)).await;
+        disk.unflushed().assert_lacks("name of ./metadata.journal*");
         run.node.end_now(ProcessEnd::Kill);
         disk.remove(Path::new("./metadata.journal")).await.unwrap();
         disk.before("rename ./metadata.journal*");

@@ -84,6 +84,39 @@ fn the_only_remaining_voter_leads_at_once_when_it_starts() {
     assert!(out.role.is_some_and(|role| role.acting && role.term == 3));
 }
 
+#[test]
+fn a_vote_outlasts_a_restart() {
+    let is_granted = |candidate| {
+        let entries = vec![LogEntry { index: 1, term: 2, data: Bytes::new(), members: None }];
+        let recovered = LogContent {
+            members: voters_of(0..3),
+            term: 5,
+            vote: Some(NodeId(0)),
+            commit: 1,
+            entries,
+            ..LogContent::default()
+        };
+        let mut voter = QuorumNode::new(conf(1, 0..3), recovered);
+        let mut message = eraftpb::Message::default();
+        message.set_msg_type(MessageType::MsgRequestVote);
+        (message.term, message.log_term, message.index) = (5, 2, 1);
+        let bytes = Message::Raft(Box::new(message)).encode().expect("the message can be sent");
+        let (mut inputs, mut is_granted) =
+            (vec![QuorumInput::Message { from: candidate, bytes }, QuorumInput::Start], false);
+        while let Some(input) = inputs.pop() {
+            let out = step(&mut voter, input);
+            inputs.extend(
+                out.write.map(|write| QuorumInput::Persisted { number: write.number, rewritten: false }),
+            );
+            is_granted |= out.send.iter().any(|(_, bytes)| {
+                matches!(Message::decode(bytes), Ok(Message::Raft(it)) if it.get_msg_type() == MessageType::MsgRequestVoteResponse && !it.reject)
+            });
+        }
+        is_granted
+    };
+    assert_eq!([0, 2].map(NodeId).map(is_granted), [true, false]);
+}
+
 /// A joining node was configured with only one voter, but the snapshot that it received has all voters.
 #[test]
 fn the_members_of_a_snapshot_override_the_configuration() {

@@ -3,12 +3,13 @@
 use super::restore::{Restored, check_store, launch, prepare};
 use super::runs::{create_topics, work_under_faults};
 use super::scenarios::{PAIR, PLACE, SINGLE, check_locked_out, leader, run};
-use super::workload::Writer;
+use super::workload::{Writer, delete_before};
 use super::{COLD, Plan, Site, restore, run_site};
 use crate::broker::ProcessEnd;
 use crate::cluster::ClusterLayout;
 use crate::exec::Exec;
 use crate::objects::Objects;
+use crate::workload::SimPartition;
 use crate::world::wall_ms;
 use futures_lite::future::zip;
 use ringlog_admin::settings::Resource;
@@ -158,6 +159,30 @@ fn a_restore_has_every_remaining_block_of_a_copy_and_of_a_store_without_any_one_
     });
     runs.assert_mean_above(1.0, "rebuilt indexes", |run| run.0);
     runs.assert_mean_above(5.0, "objects that were needed", |run| run.1);
+}
+
+/// A copy takes time, so it may have an old snapshot beside objects from which blocks were erased later.
+#[test]
+fn a_restore_names_the_blocks_that_were_erased_after_its_snapshot() {
+    const TRIMMED: SimPartition = (1, 0);
+    run(0, SINGLE, COLD, async |site, mut writer| {
+        site.create_topic(TRIMMED.0, 1, &[]).await;
+        let mut last = 0;
+        for _ in 0..10 {
+            last = writer.write(TRIMMED).await.1;
+            write_blocks(site, &mut writer, 1).await;
+        }
+        site.until_swept().await;
+        site.exec.kill(site.tasks);
+        let mut copy = site.bucket.objects().clone();
+        delete_before(site, TRIMMED, last).await;
+        site.exec.sleep(SWEEPS).await;
+        for (name, bytes) in copy.iter_mut().filter(|(name, _)| name.starts_with(names::DATA)) {
+            site.bucket.objects().get(name).into_iter().for_each(|now| bytes.clone_from(now));
+        }
+        let restored = check_restore(site, copy.clone(), &blocks_in(&copy), false).await;
+        assert!(!restored.plan.lost().is_empty());
+    });
 }
 
 fn head(site: &Site) -> TierHead {
