@@ -147,6 +147,63 @@ fn a_session_notices_every_change_of_a_quiet_partition() {
     });
 }
 
+/// The fetches may wait beyond the client's timeout, so the test fails if a standing watch hides a record.
+#[test]
+fn a_consumer_without_a_session_gets_every_record() {
+    const PARTITIONS: usize = 16;
+    const RECORDS: i64 = 100;
+    Seeds::new(12, 1000).run(|seed| {
+        let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
+        let batch = BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(b"x")).build();
+        let produce = async {
+            let client = run.client().await;
+            for _ in 0..RECORDS {
+                let partition = run.exec.below(PARTITIONS as u64).try_into().unwrap();
+                client.call::<ProduceResponse>(PRODUCE, &request((0, partition), &batch, -1)).await.unwrap();
+                run.exec.sleep(run.exec.micros(0, 3000)).await;
+            }
+        };
+        let consume = async |_| {
+            let (client, mut positions) = (run.client().await, [0; PARTITIONS]);
+            while positions.iter().sum::<i64>() < RECORDS {
+                // Like librdkafka, the consumer rotates its partitions. Some of its fetches leave one out.
+                let (first, is_partial) = (run.exec.below(PARTITIONS as u64), run.exec.chance(10));
+                let max_wait_ms = if is_partial { 5 } else { i32::MAX };
+                let mut fetch = FetchRequest {
+                    session_epoch: -1,
+                    min_bytes: 1,
+                    max_bytes: 1 << 20,
+                    max_wait_ms,
+                    ..Default::default()
+                };
+                for index in (first..)
+                    .take(PARTITIONS - usize::from(is_partial))
+                    .map(|nth| usize::try_from(nth).unwrap() % PARTITIONS)
+                {
+                    fetch.topics.extend(
+                        fetch_request(&run.exec, &topic_name(0), index.try_into().unwrap(), positions[index])
+                            .topics,
+                    );
+                }
+                let response: FetchResponse =
+                    client.call(FETCH, &fetch).await.expect("a record ends the wait");
+                for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                    let position = &mut positions[usize::try_from(partition.partition_index).unwrap()];
+                    assert!(partition.error_code == 0 && partition.high_watermark >= *position);
+                    *position = next_offset(partition).unwrap_or(*position);
+                }
+                run.exec.sleep(run.exec.micros(0, 3000)).await;
+            }
+        };
+        run.node.shards.set(4);
+        run.run_to_end(async {
+            run.node.start().await;
+            create_with(&run, &topic_name(0), PARTITIONS.try_into().unwrap(), &[]).await;
+            zip(produce, join_all((0..3).map(&consume))).await;
+        });
+    });
+}
+
 /// Lets consumers fetch one batch from a slow disk at the same time, until each has the batch. Returns the number of
 /// responses without the partition.
 fn crowd(consumers: usize, batch_bytes: usize) -> usize {

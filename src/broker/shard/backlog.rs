@@ -74,7 +74,7 @@ fn may_wait(message: &ShardMessage) -> bool {
 /// Whether a message makes a consumer's fetch read again. One append may cause thousands of these messages, and they
 /// may come late without harm.
 pub(super) fn wakes_consumer(message: &ShardMessage) -> bool {
-    matches!(message, ShardMessage::Requests(ToRequests::Fetch { event: FetchEvent::MoreRecords, .. }))
+    matches!(message, ShardMessage::Requests(ToRequests::Fetch { event: FetchEvent::MoreRecords(_), .. }))
 }
 
 #[cfg(test)]

@@ -18,6 +18,11 @@ impl Outbox {
         Outbox { this, messages: buffer }
     }
 
+    /// The shard that sends.
+    pub fn shard(&self) -> ShardId {
+        self.this
+    }
+
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }

@@ -277,7 +277,7 @@ impl Reads {
             }
         });
         if would_fail {
-            out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
+            out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords(self.node.shard_id())));
         }
     }
 

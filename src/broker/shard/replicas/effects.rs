@@ -153,7 +153,7 @@ impl PendingEffects {
             out.send(shard, ToReplication::MoreRecords { set, partitions });
         }
         for fetch in self.woken_consumers {
-            out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
+            out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords(out.shard())));
         }
         if !self.shared.is_empty() {
             out.send_local(ToShares::Advanced(self.shared));

@@ -1,9 +1,10 @@
 //! Fetches of consumers. They read at once, and wait if there are too few records.
 
 use super::connection::{Connection, Ticket};
+use super::fetch_limits::{next_in_turn, trim};
 use super::fetch_offsets::{FetchOffsets, SAMPLE_INTERVAL};
 use super::quotas::Quotas;
-use super::response_memory::BatchMemory;
+use super::response_memory::{BatchMemory, ResponseMemory};
 use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchOutcome, FetchPlan, FetchSessions};
 use ringlog_base::notify::Notify;
@@ -14,8 +15,7 @@ use ringlog_replica::{Awaited, WaitingFetch};
 use ringlog_shard_context::message::{FetchEvent, ReadBudget, ToRequests};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_shard_context::rounds::{FetchRounds, RoundState, detach_short};
-use ringlog_storage::batches_within;
+use ringlog_shard_context::rounds::{FetchRounds, RoundState, StandingWatches, detach_short};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,11 +39,16 @@ const IDLE_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// with Kafka's `remote.fetch.max.wait.ms`.
 const DOWNLOAD_WAIT_MIN: Duration = Duration::from_millis(500);
 
+/// A connection's fetches read from all owners at least this often. That renews what wakes no fetch, such as a log's start offset.
+const STANDING_TIME_MAX: Duration = Duration::from_secs(1);
+
 /// The fetch state of a connection, which has at most one fetch in progress.
 #[derive(Debug, Default)]
 pub(super) struct FetchState {
     /// The number of the fetch in progress.
     set: Cell<Option<u64>>,
+    /// The number of the last fetch, if it has left its watches standing.
+    standing: Cell<Option<u64>>,
     /// Notified when a fetch begins that may wait longer than `LONG_WAIT`.
     long_wait: Notify,
     /// The client has hung up, so its fetches don't wait.
@@ -129,12 +134,31 @@ struct Table {
     /// The number of the last fetch.
     last: u64,
     sets: SortedMap<u64, Fetch>,
-    /// The deadlines of waiting fetches, with their numbers.
+    /// The answered fetches whose watches stand. The next fetch of the connection takes over the number too.
+    standing: SortedMap<u64, Standing>,
+    /// The deadlines of waiting fetches and of standing watches, with their numbers.
     deadlines: SortedSet<(Duration, u64)>,
     /// The number of the last incremental fetch of each session, while the fetch is in progress.
     of_sessions: SortedMap<i32, u64>,
-    /// The sum of `Fetch::kept_bytes`.
+    /// The sum of `kept_bytes` in `sets` and `standing`.
     kept_bytes: usize,
+}
+
+struct Standing {
+    watches: StandingWatches,
+    until: Duration,
+    memory: ResponseMemory,
+    kept_bytes: usize,
+}
+
+impl Table {
+    fn take_standing(&mut self, set: u64) -> Option<Standing> {
+        let standing = self.standing.remove(&set)?;
+        self.deadlines.remove(&(standing.until, set));
+        self.kept_bytes -= standing.kept_bytes;
+        standing.memory.release(standing.kept_bytes);
+        Some(standing)
+    }
 }
 
 struct Fetch {
@@ -163,6 +187,8 @@ struct Fetch {
     /// The bytes that the last read attempt has lacked. If there are any, only `take_memory` continues the fetch.
     lacking_bytes: usize,
     deadline: Duration,
+    /// Until when a later fetch may rely on the watches of this one.
+    watches_until: Duration,
     /// The later deadline that a download may give the fetch.
     download_deadline: Option<Duration>,
     /// The memory that is reserved for the fetch's partitions, so that it may wait.
@@ -220,6 +246,7 @@ impl Fetch {
         }
         if self.first_batch.is_none() {
             replies.iter_mut().for_each(|(_, reply)| reply.records.clear());
+            self.rounds.distrust_replies();
             self.lacking_bytes = self.lacking_bytes.max(bytes);
         }
     }
@@ -233,35 +260,6 @@ impl Fetch {
             self.lacking_bytes = self.lacking_bytes.max(reply.unread_batch_bytes);
         }
     }
-}
-
-/// Trims replies to the limits. Each shard may have returned a first batch that exceeds them, but only the first reply
-/// with records may do so (KIP-74). The other replies keep the batches that fit (row 78 of `docs/kafka-behaviour.md`).
-fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room: usize) {
-    let mut first = true;
-    for (reply, (_, op)) in replies.iter_mut().zip(reads) {
-        let fits = room.min(op.max_bytes);
-        if !first && reply.bytes() > fits {
-            reply.records = batches_within(std::mem::take(&mut reply.records), fits);
-        }
-        first &= reply.records.is_empty();
-        room = room.saturating_sub(reply.bytes());
-    }
-}
-
-/// If the partitions of a fetch take turns, the first whose records had to wait. The search skips the partition with which
-/// the fetch began, so that the turn always moves on.
-///
-/// librdkafka and franz-go rotate their requests by one partition. A partition then stays near the front for many
-/// fetches, and runs so far ahead in the journal that the cache can't keep its neighbours' batches. Kafka's fetch
-/// sessions also move the partitions that got records to the end (KIP-227).
-fn next_in_turn(replies: &[ReadReply], reads: &[(TopicPartition, ReadOp)]) -> Option<TopicPartition> {
-    replies.iter().find(|reply| reply.takes_turns)?;
-    let has_waited = |reply: &ReadReply, op: &ReadOp| {
-        let end = if op.read_committed { reply.last_stable_offset } else { reply.high_watermark };
-        reply.records.is_empty() && op.offset < end
-    };
-    replies.iter().zip(reads).skip(1).find(|(reply, (_, op))| has_waited(reply, op)).map(|(_, (key, _))| *key)
 }
 
 impl Fetches {
@@ -295,6 +293,7 @@ impl Fetches {
         let rotated = first.and_then(|first| reads.iter().position(|(key, _)| *key == first)).unwrap_or(0);
         reads.rotate_left(rotated);
         let mut fetches = self.table.borrow_mut();
+        let earlier = state.standing.take().and_then(|set| Some((set, fetches.take_standing(set)?)));
         // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
         let memory = ticket.connection.memory();
@@ -307,22 +306,27 @@ impl Fetches {
         memory.reserve(kept_bytes);
         fetches.kept_bytes += kept_bytes;
         fetches.last += 1;
-        let set = fetches.last;
+        let set = earlier.as_ref().map_or(fetches.last, |(set, _)| *set);
         state.set.set(Some(set));
         fetches.of_sessions.extend(session_id.map(|id| (id, set)));
         let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Committed };
         let (now, is_counted) = (self.node.world().mono(), kept_bytes == bytes);
-        if now >= state.next_sample.get() {
-            state.next_sample.set(now + SAMPLE_INTERVAL);
-            let client = ticket.request.client_id.as_deref().unwrap_or_default();
-            let sessions = sessions.borrow();
-            let quiet = session_id.into_iter().flat_map(|id| sessions.quiet_offsets(id));
-            self.offsets.note(now, client, reads.iter().map(|(key, op)| (*key, op.offset)).chain(quiet));
+        self.sample_offsets(&ticket, &reads, session_id, sessions);
+        let (mut rounds, mut watches_until) =
+            (FetchRounds::new(waiting, self.node.owners(), reads), now + STANDING_TIME_MAX);
+        match earlier {
+            Some((_, Standing { watches, until, .. })) if may_wait && min_bytes > 0 => {
+                rounds.resume(watches, out);
+                watches_until = until;
+            }
+            Some((_, Standing { watches, .. })) => watches.end(out),
+            None => {}
         }
         let fetch = Fetch {
             ticket,
             then,
-            rounds: FetchRounds::new(waiting, self.node.owners(), reads),
+            rounds,
+            watches_until,
             session_id,
             // A quiet partition may have changed between planning this fetch and running it.
             lacks_partitions: may_wait && session_id.is_some_and(|id| sessions.borrow().is_woken(id)),
@@ -347,6 +351,24 @@ impl Fetches {
         self.read_round(set, out)
     }
 
+    /// Passes the offsets of a fetch to `FetchOffsets`, if the connection's last sample is old enough.
+    fn sample_offsets(
+        &self,
+        ticket: &Ticket,
+        reads: &[(TopicPartition, ReadOp)],
+        session_id: Option<i32>,
+        sessions: &RefCell<FetchSessions>,
+    ) {
+        let (now, state) = (self.node.world().mono(), ticket.connection.fetch());
+        if now >= state.next_sample.get() {
+            state.next_sample.set(now + SAMPLE_INTERVAL);
+            let client = ticket.request.client_id.as_deref().unwrap_or_default();
+            let sessions = sessions.borrow();
+            let quiet = session_id.into_iter().flat_map(|id| sessions.quiet_offsets(id));
+            self.offsets.note(now, client, reads.iter().map(|(key, op)| (*key, op.offset)).chain(quiet));
+        }
+    }
+
     /// Ends the wait of a connection's fetch, as if its time were over.
     pub(super) fn stop_waiting(&self, connection: &Connection) {
         connection.share().stop_waiting(&self.node);
@@ -365,7 +387,7 @@ impl Fetches {
         let Table { sets, of_sessions, .. } = &mut *self.table.borrow_mut();
         let Some(&set) = of_sessions.get(&session_id) else { return };
         sets.entry(set).and_modify(|fetch| fetch.lacks_partitions = true);
-        out.send_local(ToRequests::Fetch { set, event: FetchEvent::MoreRecords });
+        out.send_local(ToRequests::Fetch { set, event: FetchEvent::MoreRecords(self.node.shard_id()) });
     }
 
     /// Begins a read attempt on all shards that own a partition of the fetch.
@@ -401,6 +423,11 @@ impl Fetches {
     }
 
     pub(super) fn take_event(&self, set: u64, mut event: FetchEvent, out: &mut Outbox) -> Progress {
+        if let (FetchEvent::MoreRecords(owner), Some(standing)) =
+            (&event, self.table.borrow_mut().standing.get_mut(&set))
+        {
+            standing.watches.note_news(*owner);
+        }
         let next = self.table.borrow_mut().sets.get_mut(&set).map(|fetch| {
             if let FetchEvent::Read { replies, .. } = &mut event {
                 fetch.count_first_batch(replies);
@@ -450,15 +477,19 @@ impl Fetches {
                 fetch.first_batch = None;
             } else if !over && !is_extended && !fetch.rounds.is_woken() {
                 fetch.begin_waiting();
-                deadlines.insert((fetch.deadline, set));
-                if self.next_check.get().is_none_or(|check| fetch.deadline < check) {
-                    self.earlier_deadline.notify();
-                }
+                self.add_deadline(deadlines, fetch.deadline, set);
                 return Progress::Waits;
             }
             !over
         };
         if again { self.read_round(set, out) } else { self.finish(set, out) }
+    }
+
+    fn add_deadline(&self, deadlines: &mut SortedSet<(Duration, u64)>, deadline: Duration, set: u64) {
+        deadlines.insert((deadline, set));
+        if self.next_check.get().is_none_or(|check| deadline < check) {
+            self.earlier_deadline.notify();
+        }
     }
 
     /// Waits until a fetch may have reached its time limit.
@@ -472,14 +503,18 @@ impl Fetches {
 
     /// The next fetch that had reached its time limit by `now`. The caller passes it to `expire`.
     pub(super) fn next_expired(&self, now: Duration) -> Option<u64> {
-        let Table { sets, deadlines, .. } = &mut *self.table.borrow_mut();
+        let Table { sets, standing, deadlines, .. } = &mut *self.table.borrow_mut();
         // If a read attempt is in progress or due, the deadline is checked when that attempt ends.
         let is_idle = |fetch: &Fetch| fetch.rounds.is_complete() && fetch.lacking_bytes == 0;
         let mut expired = deadlines.extract_if(..=(now, u64::MAX), |_| true).map(|(_, set)| set);
-        expired.find(|set| sets.get(set).is_some_and(is_idle))
+        expired.find(|set| sets.get(set).is_some_and(is_idle) || standing.contains_key(set))
     }
 
     pub(super) fn expire(&self, set: u64, out: &mut Outbox) -> Progress {
+        if let Some(standing) = self.table.borrow_mut().take_standing(set) {
+            standing.watches.end(out);
+            return Progress::Waits;
+        }
         let partial = self.table.borrow().sets[&set].partial;
         if partial { self.read_round(set, out) } else { self.finish(set, out) }
     }
@@ -510,15 +545,37 @@ impl Fetches {
         }
     }
 
+    /// Lets the watches of an answered fetch stand for the connection's next fetch, if that can save messages.
+    fn keep_watches(&self, set: u64, fetch: &Fetch) -> bool {
+        let (now, connection) = (self.node.world().mono(), &fetch.ticket.connection);
+        // A fetch that has ended without news is followed by one that reads everything, in case a report was lost.
+        let is_useful = now < fetch.deadline.min(fetch.watches_until)
+            && fetch.session_id.is_none()
+            && !connection.is_console();
+        let Some(watches) = is_useful.then(|| fetch.rounds.keep_watches()).flatten() else { return false };
+        let (table, memory, until, kept_bytes) = (
+            &mut *self.table.borrow_mut(),
+            connection.memory().clone(),
+            fetch.watches_until,
+            fetch.kept_bytes,
+        );
+        memory.reserve(kept_bytes);
+        table.kept_bytes += kept_bytes;
+        table.standing.insert(set, Standing { watches, until, memory, kept_bytes });
+        self.add_deadline(&mut table.deadlines, until, set);
+        connection.fetch().standing.set(Some(set));
+        true
+    }
+
     fn finish(&self, set: u64, out: &mut Outbox) -> Progress {
         let Some(mut fetch) = self.remove(set) else { return Progress::Waits };
         fetch.ticket.request.keep_batch(fetch.first_batch.take());
-        let Fetch { ticket, then, mut rounds, rotated, room, is_over_quota, idle_pause, .. } = fetch;
+        let Fetch { ref ticket, ref mut rounds, room, is_over_quota, idle_pause, .. } = fetch;
         let memory = ticket.connection.memory();
         ticket.connection.fetch().hungry_owners.set(Some(rounds.hungry_owners()));
         let (state, (reads, replies)) = (ticket.connection.fetch(), rounds.parts_mut());
         // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
-        let is_withheld = is_over_quota || self.quotas.is_over_quota(&ticket);
+        let is_withheld = is_over_quota || self.quotas.is_over_quota(ticket);
         state.count_withheld(is_withheld);
         if is_withheld {
             for reply in replies.iter_mut() {
@@ -535,7 +592,10 @@ impl Fetches {
             ticket.connection.throttle_until(self.node.world().mono() + pause);
         }
         let is_consumer = !ticket.connection.is_console();
-        rounds.end(is_consumer, out);
+        if is_withheld || !self.keep_watches(set, &fetch) {
+            fetch.rounds.end(is_consumer, out);
+        }
+        let Fetch { ticket, then, rounds, rotated, .. } = fetch;
         let mut replies = rounds.into_replies();
         replies.rotate_right(rotated);
         ticket.request.end_stage(self.node.world(), Stage::Wait);
@@ -543,44 +603,5 @@ impl Fetches {
             self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());
         }
         Progress::Done { ticket, then, outcome: FetchOutcome::Read(replies) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use ringlog_base::{LeaderEpoch, PartitionIndex, TopicId};
-
-    /// The partition after a `read_committed` fetch. Each letter is a reply: with records that are whole (`w`) or
-    /// shortened (`s`), or empty although there are records (`e`), after a shortened read (`t`), or at an open transaction.
-    fn next_after(letters: &str) -> Option<i32> {
-        let reply = |letter| ReadReply {
-            records: Vec::from_iter(matches!(letter, 'w' | 's').then(|| Bytes::from_static(b"batch"))),
-            takes_turns: matches!(letter, 's' | 't'),
-            high_watermark: 1,
-            last_stable_offset: (letter != 'o').into(),
-            ..ReadReply::default()
-        };
-        let op = ReadOp {
-            current_leader_epoch: LeaderEpoch(0),
-            offset: 0,
-            last_fetched_epoch: LeaderEpoch(0),
-            max_bytes: 1,
-            first_whole: false,
-            read_committed: true,
-            follower: None,
-        };
-        let key = |index| TopicPartition { topic: TopicId::default(), partition: PartitionIndex(index) };
-        let (replies, reads): (Vec<_>, Vec<_>) =
-            letters.chars().zip(0..).map(|(letter, index)| (reply(letter), (key(index), op))).unzip();
-        next_in_turn(&replies, &reads).map(|key| key.partition.0)
-    }
-
-    #[test]
-    fn the_turn_passes_no_partition_that_has_waited() {
-        assert_eq!(["ssee", "wese", "wtwt", "tse"].map(next_after), [Some(2), Some(1), Some(1), Some(2)]);
-        assert_eq!(next_after("sose"), Some(3), "an open transaction has nothing to read");
-        assert_eq!(["wee", "sws"].map(next_after), [None, None], "the request's order holds");
     }
 }

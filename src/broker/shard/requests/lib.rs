@@ -14,6 +14,7 @@ mod authentication;
 mod calls;
 mod connection;
 mod fetch;
+mod fetch_limits;
 mod fetch_offsets;
 mod gate;
 mod jobs;

@@ -2,14 +2,17 @@
 
 use super::ShardMessage;
 use ringlog_base::{
-    Call, ErrorCode, NodeId, Offset, Origin, PartitionEpoch, ProducerId, SortedSet, TopicId, TopicPartition,
+    Call, ErrorCode, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ShardId, SortedSet, TopicId,
+    TopicPartition,
 };
 use ringlog_metrics::FlushTimes;
 use ringlog_replica::FetchPosition;
 use ringlog_replica::call::ReadReply;
+use ringlog_security::sasl::Revocation;
 use ringlog_share::Demand;
 use ringlog_share::call::{ShareFetched, ShareMember};
 use ringlog_txn::MarkerOrder;
+use ringlog_wire::Str;
 use std::fmt;
 
 /// What the reply of a partition has waited for.
@@ -85,8 +88,8 @@ impl<Op: fmt::Debug, Reply> fmt::Debug for BrokerCalls<Op, Reply> {
 pub enum FetchEvent {
     /// One shard's replies to a read attempt (`round`), each with its position in the fetch.
     Read { round: u32, replies: Vec<(u32, ReadReply)> },
-    /// A partition has received records since the fetch last read it.
-    MoreRecords,
+    /// A partition of this shard has received records since the fetch last read it.
+    MoreRecords(ShardId),
 }
 
 /// Limits for all reads of one fetch that go to one shard.
@@ -119,9 +122,9 @@ pub struct TxnMarkers {
 #[derive(Debug, Default)]
 pub struct MetadataChange {
     pub scope: ChangeScope,
-    pub revocation: ringlog_security::sasl::Revocation,
+    pub revocation: Revocation,
     /// The topics that are gone. `None` if no subscription can match other topics than before.
-    pub deleted_topics: Option<Vec<ringlog_wire::Str>>,
+    pub deleted_topics: Option<Vec<Str>>,
     pub changes_group_settings: bool,
     /// The partitions with new heads in the object store. `None` if more than the tier has changed.
     pub tier_heads: Option<Vec<TopicPartition>>,
