@@ -79,7 +79,7 @@ class Real:
     @property
     def is_ours(self):
         """Whether Kafka is left out. It has neither Ringlog's shards nor its settings."""
-        return self.kind == "volume" or bool(self.settings)
+        return self.kind == "volume" or self.shards > 1 or bool(self.settings)
 
     @property
     def warm_words(self):
@@ -208,6 +208,8 @@ def steady():
         *(Real(f"{name}-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions {VOLUME}, nothing expires{more}",
                "steady", batched(kib, count, command), shown, count, settings=settings)
           for name, command, settings, more in variants for kib, count in STEADY_SHAPES),
+        *(Real(f"shards-{shards}", f"16 KiB batches to 100 partitions {VOLUME}, nothing expires; `--shards {shards}`",
+               "steady", batched(16, 100), shown, 100, shards) for shards in (16, 64)),
         *(Real(f"expiry-{unit}", f"16 KiB batches to two topics of 16 partitions {VOLUME}; by `retention.{unit}`, one "
                "keeps its records ten times as long as the other", "expiry", batched(16, 16),
                ("MB_s", "written_per_byte", "used_MB", "retained_MB", "used_per_retained"),
@@ -274,7 +276,7 @@ TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fe
 
 # The cases of the project's README. Those that Ringlog loses must stay.
 README_CASES = (*(f"steady-{kib}k-p{count}" for kib, count in STEADY_SHAPES), "disk-16k-p256", "disk-16k-p2000",
-                "unbatched-200", "unbatched-1")
+                "unbatched-200", "unbatched-1", "shards-64")
 
 
 def chosen(words, options):

@@ -45,7 +45,7 @@ def emptied(peer, case, topics):
         own = peer
         if not isinstance(peer, Kafka):
             own = stack.enter_context(separate(peer, case))
-            own.settings = own.settings | case.settings
+            own.settings, own.shards = own.settings | case.settings, case.shards
             stack.enter_context(running(own))
         with contextlib.closing(own.client()) as client:
             for topic, settings in topics.items():
