@@ -164,9 +164,9 @@ def upset(cluster, how, recording, chance):
     else:
         node = chance.choice(cluster.nodes)
         getattr(node, how)()
-        # The first restart keeps the number of shards, and the others change between 1 and 2.
+        # The first restart keeps the number of shards, and the others change between 1 and 5, of which only some own partitions.
         if recording.restarts:
-            node.settings["shards"] = 3 - node.settings["shards"]
+            node.settings["shards"] = 6 - node.settings["shards"]
         recording.restarts.append((now(), node.number, node.settings["shards"]))
         start([node])
     wait_until_whole(cluster, AdminClient(client_settings(cluster)))
@@ -294,7 +294,7 @@ def problems_of_image(bench, recording, moment, nth, counts):
     chance, notes = random.Random(f"{bench.options.seed} {nth}"), [it for it in recording.notes if it.time <= moment]
     shards, problems = recording.shards_at(moment), []
     if nth % 3 == 1:
-        shards = {number: 3 - count for number, count in shards.items()}
+        shards = {number: 6 - count for number, count in shards.items()}
         counts["images with other shards"] += 1
     try:
         if nth % 4 == 3 and not bench.options.control:
