@@ -111,7 +111,7 @@ async fn start(
 ) -> LogStorage {
     let conf = StorageConf { was_clean, ..StorageConf::standalone(dir.join("log")) };
     let reserve = Reserve::new(world.shared(), world.files().clone(), dir, conf.journal_bytes);
-    let (metrics, disk) = (Arc::default(), SharedDisk::new(1));
+    let (metrics, disk) = (Arc::default(), SharedDisk::for_node(1, 1).remove(0));
     let storage = LogStorage::new(StorageSetup { world: world.shared(), conf, metrics, reserve, disk });
     let weak = Rc::downgrade(owner);
     storage.start(weak, owner.clone());

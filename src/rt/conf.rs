@@ -21,7 +21,7 @@ pub const RECEIVE_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const SEND_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Default of `RtConf::file_memory_bytes`.
-pub const FILE_MEMORY_BYTES: usize = 64 * 1024 * 1024;
+const FILE_MEMORY_BYTES: usize = 64 * 1024 * 1024;
 
 const _: () = assert!(RECEIVE_BYTES_MAX > 2 * ringlog_base::limits::FRAME_BYTES_MAX);
 
@@ -60,9 +60,9 @@ pub struct RtConf {
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
     pub file_memory_bytes: usize,
-    /// How much of `file_memory_bytes` a background thread per shard may prefault shortly before its use. The rest is a
-    /// reserve, which returns to the kernel after a burst. 0 disables the thread, and all pages are kept.
-    pub prefault_bytes_max: usize,
+    /// Further memory for files, which the owners share, prefault shortly before its use, and keep. If it isn't 0, then
+    /// `file_memory_bytes` is a reserve that returns to the kernel after its use.
+    pub kept_file_bytes: usize,
     /// While the process has more resident memory than this, the allocator keeps no free pages.
     pub resident_bytes_max: Option<usize>,
     /// The receive budget that all shards share for their clients: frames that are incomplete or still in use.
@@ -109,7 +109,7 @@ impl RtConf {
             dir_states: None,
             flush_scope: None,
             file_memory_bytes: FILE_MEMORY_BYTES,
-            prefault_bytes_max: 0,
+            kept_file_bytes: 0,
             resident_bytes_max: None,
             receive_memory: Pool::new(usize::from(shards) * RECEIVE_BYTES_MAX),
             unreserved_bytes_max: RECEIVE_BYTES_MAX,

@@ -67,7 +67,7 @@ mod world;
 
 pub use children::ChildProcesses;
 pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret, take_turns_with_shards};
-pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
+pub use conf::{RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use confinement::confine_process;
 pub use dir_lock::DirLock;
 pub use files::{DirectFiles, check_writable, disk_inodes, disk_space};

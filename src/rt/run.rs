@@ -187,7 +187,7 @@ fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) ->
             precise_timers: conf.precise_timers,
             conf: match index < usize::from(conf.owners) {
                 true => prepared.clone(),
-                false => PreparedConf { file_memory_bytes: 0, prefault_bytes_max: 0, ..prepared.clone() },
+                false => PreparedConf { file_memory_bytes: 0, kept_regions: None, ..prepared.clone() },
             },
             reporter: StatusReporter(sender.clone(), conf.signals.then(SignalWaiter::this_thread)),
             gate: Arc::clone(&gate),

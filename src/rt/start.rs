@@ -6,7 +6,7 @@ use super::clock::ProcessClock;
 use super::conf::RtConf;
 use super::dir_lock::LOCK_FILE;
 use super::files::{Anchor, Deleter, PreparedDir, open_dir};
-use super::memory::ArenaMap;
+use super::memory::{ArenaMap, KeptRegions};
 use super::net::{NetLimits, TlsClientConfig};
 use super::patience::finish_within;
 use super::ring_access::RingRefusal;
@@ -139,7 +139,8 @@ pub(super) struct PreparedConf {
     pub(super) dirs: Vec<PreparedDir>,
     pub(super) file_memory_bytes: usize,
     pub(super) receive_memory: Arc<Pool>,
-    pub(super) prefault_bytes_max: usize,
+    /// The regions that the owners' arenas may keep, and the number of owners.
+    pub(super) kept_regions: Option<(Arc<KeptRegions>, u16)>,
     pub(super) trimmer: Option<Arc<super::memory::HeapTrimmer>>,
     pub(super) net: NetLimits,
     pub(super) peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
@@ -166,9 +167,10 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
     Ok(PreparedConf {
         clock: ProcessClock::start(),
         dirs: prepare_dirs(conf, limit)?,
-        file_memory_bytes: conf.file_memory_bytes,
+        file_memory_bytes: conf.file_memory_bytes + mapped_for_each_owner(conf),
         receive_memory: conf.receive_memory.clone(),
-        prefault_bytes_max: conf.prefault_bytes_max,
+        kept_regions: (conf.kept_file_bytes > 0)
+            .then(|| (KeptRegions::new(conf.kept_file_bytes), conf.owners)),
         trimmer: conf.resident_bytes_max.and_then(super::memory::HeapTrimmer::new),
         net: NetLimits {
             unreserved_bytes_max: conf.unreserved_bytes_max,
@@ -186,6 +188,13 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         metrics: conf.metrics.clone().unwrap_or_else(|| Registry::new(conf.shards)),
         arena_map: ArenaMap::new(conf.shards),
     })
+}
+
+/// Any owner may come to use most of the memory for files, so each maps all of it. With strict overcommit, the kernel would count every
+/// mapping in full. An owner then maps only its equal part, and takes the rest from the heap.
+fn mapped_for_each_owner(conf: &RtConf) -> usize {
+    let is_strict = fs::read_to_string("/proc/sys/vm/overcommit_memory").is_ok_and(|mode| mode.trim() == "2");
+    conf.kept_file_bytes / if is_strict { conf.owners.into() } else { 1 }
 }
 
 /// Checks the directories. One of several that fails or hangs goes offline, and gets no further calls.

@@ -107,9 +107,9 @@ impl RtWorld {
         let metrics = Arc::clone(&conf.metrics.of(usize::from(shard.0)).runtime);
         let timers = SleepTimers::new(conf.clock);
         let net = NetShard::new(conf, Rc::clone(&ring), Rc::clone(&timers), Arc::clone(&metrics));
-        let arena = match conf.prefault_bytes_max {
-            0 => Arena::new(conf.file_memory_bytes),
-            most => Arena::with_prefault(conf.file_memory_bytes, most),
+        let arena = match conf.kept_regions.clone() {
+            None => Arena::new(conf.file_memory_bytes),
+            Some((kept, owners)) => Arena::with_prefault(conf.file_memory_bytes, kept, owners),
         };
         conf.arena_map.register(shard, arena.range(), Arc::clone(arena.splice_marks()));
         let all_files = DirectFiles::for_each_dir(&conf.dirs, &ring, &arena, &waker);

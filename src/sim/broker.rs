@@ -256,10 +256,8 @@ impl SimNode {
             })
         };
         let meshes = SimMesh::of(&self.exec, self.shards.get() + self.extra_shards).into_iter();
-        let (pools, loads): (_, Vec<_>) = (
-            self.conf.memory.new_pools(),
-            mounted.used.iter().map(|_| SharedDisk::new(self.shards.get())).collect(),
-        );
+        let (pools, loads): (_, Vec<_>) =
+            (self.conf.memory.new_pools(), SharedDisk::for_node(mounted.used.len(), self.shards.get()));
         let time = SharedTime::default();
         let shared = || (pools.clone(), time.clone(), &mounted, &loads[..]);
         meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, shared())).collect()

@@ -2,20 +2,21 @@
 
 use super::admin::create_with;
 use super::broker::ProcessEnd;
-use super::client::PRODUCE;
+use super::client::{FETCH, PRODUCE};
 use super::disk::DiskFault;
 use super::exec::Exec;
+use super::fetch_check::next_offset;
 use super::mounts::mount_point;
 use super::moves::{begin_move, locate, wait_for_moves};
 use super::producer::request;
-use super::workload::{SimRun, topic_name};
+use super::workload::{SimRun, fetch_request, topic_name};
 use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
 use ringlog_base::{ShardId, join_all};
 use ringlog_cluster::{Command, ConfigEdit, ConfigTarget};
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::ProduceResponse;
+use ringlog_wire::generated::{FetchResponse, ProduceResponse};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -293,4 +294,26 @@ fn a_slow_disk_that_ends_the_commits_of_other_shards_does_not_hang() {
 fn assert_near_rate(bytes: u64, time: Duration) {
     let rate = bytes * 1000 / u64::try_from(time.as_millis()).expect("a short time");
     assert!((RATE * 3 / 4..RATE * 5 / 4).contains(&rate), "{bytes} bytes took {time:?}");
+}
+
+#[test]
+fn a_busy_partition_borrows_the_cache_of_idle_shards() {
+    let run = server(0);
+    run.run_to_end(async {
+        run.node.start().await;
+        create_with(&run, &topic_name(0), 1, &[]).await;
+        let equal_share = run.node.conf().memory.tail_cache_bytes / usize::from(SHARDS);
+        let records = (equal_share / RECORD_BYTES) as u64;
+        for key in 0..records {
+            assert_eq!(append(&run, 0, key..key + 1, RECORD_BYTES).await, 0);
+            run.exec.sleep(Duration::from_millis(50)).await;
+        }
+        let (client, before, mut offset) = (run.client().await, run.node.disk().read_bytes(), 0);
+        while offset < records.cast_signed() {
+            let fetch = fetch_request(&run.exec, &topic_name(0), 0, offset);
+            let response: FetchResponse = client.call(FETCH, &fetch).await.expect("a response");
+            offset = next_offset(&response.responses[0].partitions[0]).unwrap_or(offset);
+        }
+        assert_eq!(run.node.disk().read_bytes(), before);
+    });
 }

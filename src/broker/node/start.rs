@@ -21,8 +21,7 @@ use ringlog_metrics::Registry;
 use ringlog_objects::StoreClient;
 use ringlog_peer::query::NodeHandle;
 use ringlog_rt::{
-    ConnectionLimiter, FILE_MEMORY_BYTES, NOTIFY_SOCKET, RtConf, ServiceManager, TlsConfig, print_line,
-    read_private_file,
+    ConnectionLimiter, NOTIFY_SOCKET, RtConf, ServiceManager, TlsConfig, print_line, read_private_file,
 };
 use ringlog_security::peers::PeerSecrets;
 use ringlog_shard::SharedDisk;
@@ -93,7 +92,10 @@ impl Node {
             pools,
             time: ringlog_shard::SharedTime::default(),
             certificates,
-            disks: dirs.are_new().into_iter().map(|is_new| (SharedDisk::new(owners), is_new)).collect(),
+            disks: SharedDisk::for_node(1 + rt.more_dirs.len(), owners)
+                .into_iter()
+                .zip(dirs.are_new())
+                .collect(),
             objects: conf
                 .remote
                 .url
@@ -207,11 +209,7 @@ fn runtime_conf(
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
     (rt.spin, rt.processors) = (conf.spin, conf.processors.clone());
     rt.metrics = Some(metrics.clone());
-    let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
-    rt.file_memory_bytes = memory / usize::from(owners) + FILE_MEMORY_BYTES;
-    // `FILE_MEMORY_BYTES` is a reserve and isn't prefaulted, or the resident memory would grow with the number of
-    // shards.
-    rt.prefault_bytes_max = (memory / usize::from(owners)).max(1);
+    rt.kept_file_bytes = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
     rt.resident_bytes_max = Some(conf.memory.total_bytes);
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards);
     rt.unreserved_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
@@ -238,16 +236,4 @@ fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, Stri
     let bytes = bytes.map_err(|why| format!("peer.secret.file = {why}"))?;
     let text = ringlog_conf::text::decode(&bytes);
     PeerSecrets::parse(&text).map(|secrets| Some(Arc::new(secrets))).map_err(|why| failed(&why))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_owners_have_memory_for_the_whole_cache() {
-        let conf = BrokerConf::check(ringlog_conf::ConfigLayers::default(), 8 << 30).unwrap();
-        let rt = runtime_conf(&conf, (64, 2), &[PathBuf::new()], &Registry::new(64));
-        assert!(2 * rt.file_memory_bytes >= conf.memory.tail_cache_bytes + conf.memory.append_bytes);
-    }
 }

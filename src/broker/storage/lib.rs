@@ -14,6 +14,7 @@
 //! | `read_errors` | repeats failed reads, and tells a job which files it couldn't read |
 //! | `reserve` | space for the operations that free space |
 
+mod cache_shares;
 mod dirs;
 mod engine;
 mod error;

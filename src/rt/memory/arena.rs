@@ -6,7 +6,7 @@
 use super::free_list::FreeList;
 use super::page_replacement::PageReplacer;
 use super::prefault::Prefaulter;
-use super::residency::Residency;
+use super::residency::{KeptRegions, Residency};
 use super::splice_marks::SpliceMarks;
 use ringlog_base::limits::BLOCK_BYTES;
 use std::alloc::Layout;
@@ -44,8 +44,6 @@ pub(crate) struct Arena {
     /// The end of the highest block that was ever allocated. The pages before it are mapped.
     reached_bytes: Cell<usize>,
     prefaulter: Option<Prefaulter>,
-    /// Pages beyond this many bytes are committed only if they are used.
-    prefault_bytes_max: usize,
 }
 
 impl Arena {
@@ -59,23 +57,22 @@ impl Arena {
             free_list: RefCell::new(FreeList::new(bytes / BLOCK_BYTES)),
             splice_marks: Arc::new(SpliceMarks::new(regions)),
             page_replacer: RefCell::new(PageReplacer::new(regions, bytes / BLOCK_BYTES / WITHHELD_SHARE)),
-            residency: RefCell::new(Residency::new(regions, regions)),
+            residency: RefCell::new(Residency::new(regions, KeptRegions::new(bytes))),
             replaced_bytes: Cell::new(0),
             heap_bytes: Cell::new(0),
             reached_bytes: Cell::new(0),
             prefaulter: None,
-            prefault_bytes_max: 0,
         })
     }
 
-    /// Like `new`, with a thread that populates the first pages, up to `prefault_bytes_max`, before they are needed.
-    /// The rest is a reserve, whose pages `return_reserve` drops after their use.
-    pub(crate) fn with_prefault(bytes: usize, prefault_bytes_max: usize) -> Rc<Self> {
+    /// Like `new`, for one of several arenas that may keep `kept` regions together. A thread populates these pages before they are
+    /// needed. Further pages are a reserve, which `return_reserve` drops after their use.
+    pub(crate) fn with_prefault(bytes: usize, kept: Arc<KeptRegions>, arenas: u16) -> Rc<Self> {
         let mut arena = Arena::new(bytes);
         if let Some(it) = Rc::get_mut(&mut arena) {
-            it.prefault_bytes_max = prefault_bytes_max.next_multiple_of(REGION_BYTES).min(it.bytes);
-            *it.residency.get_mut() =
-                Residency::new(it.bytes / REGION_BYTES, it.prefault_bytes_max / REGION_BYTES);
+            let (regions, share) = (it.bytes / REGION_BYTES, it.bytes / usize::from(arenas));
+            *it.residency.get_mut() = Residency::new(regions, kept);
+            *it.page_replacer.get_mut() = PageReplacer::new(regions, share / BLOCK_BYTES / WITHHELD_SHARE);
             it.prefaulter = Prefaulter::start(it.range());
         }
         arena
@@ -86,7 +83,8 @@ impl Arena {
         if bytes > self.reached_bytes.get() {
             self.reached_bytes.set(bytes);
             let ahead = (bytes / PREFAULT_SHARE).min(PREFAULT_AHEAD_BYTES_MAX);
-            let target = (bytes + ahead).min(self.prefault_bytes_max);
+            let target = (bytes + ahead)
+                .min(bytes.next_multiple_of(REGION_BYTES) + self.residency.borrow().room() * REGION_BYTES);
             self.prefaulter.iter().for_each(|prefaulter| prefaulter.request(bytes..target));
         }
     }
@@ -125,10 +123,10 @@ impl Arena {
         let start = match first {
             Some(first) => {
                 let blocks = first..first + len / BLOCK_BYTES;
-                self.reach(blocks.end * BLOCK_BYTES);
                 self.residency
                     .borrow_mut()
                     .note_allocated(first / REGION_BLOCKS..blocks.end.div_ceil(REGION_BLOCKS));
+                self.reach(blocks.end * BLOCK_BYTES);
                 self.splice_marks.forget_sent(&(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES));
                 let stale = self.page_replacer.borrow_mut().take_stale_regions(blocks);
                 stale.into_iter().for_each(|region| self.replace_pages(region * REGION_BYTES, REGION_BYTES));
@@ -319,7 +317,7 @@ mod tests {
 
     #[test]
     fn the_pages_of_a_burst_are_dropped_and_blocks_in_use_keep_their_content() {
-        let arena = Arena::with_prefault(8 * REGION_BYTES, REGION_BYTES);
+        let arena = Arena::with_prefault(8 * REGION_BYTES, KeptRegions::new(REGION_BYTES), 1);
         let filled = |len| {
             let mut block = arena.allocate(len);
             block.bytes_mut().fill(1);

@@ -19,6 +19,7 @@ pub(super) use arena_map::ArenaMap;
 pub use heap::Heap;
 pub(super) use heap::ThreadCache;
 pub(super) use loan::{LoanTable, SealedBlock};
+pub(crate) use residency::KeptRegions;
 pub(super) use trim::HeapTrimmer;
 
 /// The size of the kernel's pages. On Arm it may be 16 or 64 KiB, which is more than a block of an arena.

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn memory_is_populated_as_it_is_used_and_keeps_its_content() {
-        let arena = Arena::with_prefault(64 * REGION_BYTES, 64 * REGION_BYTES);
+        let arena =
+            Arena::with_prefault(64 * REGION_BYTES, crate::memory::KeptRegions::new(64 * REGION_BYTES), 1);
         let mut first = arena.allocate(64 * 1024);
         first.bytes_mut().fill(7);
         assert_eq!(resident_bytes(&arena), first.len(), "an idle shard doesn't even take a huge page");

@@ -125,7 +125,7 @@ impl Machine {
         let conf = self.conf.borrow().clone();
         self.conf.borrow_mut().was_clean = false;
         self.metrics.take();
-        let disk = SharedDisk::new(conf.shards);
+        let disk = SharedDisk::for_node(1, conf.shards).remove(0);
         let start = |shard| {
             let storage = LogStorage::new(StorageSetup {
                 world: world.clone(),

@@ -2,6 +2,7 @@
 
 use super::owner::StorageEvent;
 use super::shared::Engine;
+use crate::cache_shares::CacheTotals;
 use crate::turns::{Turn, Turns};
 use ringlog_base::SharedRate;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler, Traffic};
@@ -43,18 +44,24 @@ pub struct SharedDisk {
     copies: Turns,
     /// The limit on the scrubbers of all shards.
     scrub_rate: Arc<SharedRate>,
+    /// The same for all disks of the node.
+    pub(super) cache: Arc<CacheTotals>,
 }
 
 impl SharedDisk {
+    /// Creates one for each disk of a node.
     #[must_use]
-    pub fn new(shards: u16) -> Self {
-        SharedDisk {
+    pub fn for_node(disks: usize, shards: u16) -> Vec<Self> {
+        let cache = CacheTotals::new(disks * usize::from(shards));
+        let disk = |_| SharedDisk {
+            cache: cache.clone(),
             shards: (0..shards).map(|_| Published::default()).collect(),
             compactions: Turns::new(COMPACTIONS_MAX),
             long_compactions: Turns::new(1),
             copies: Turns::new(COPIES_MAX),
             scrub_rate: Arc::default(),
-        }
+        };
+        (0..disks).map(disk).collect()
     }
 
     fn publish(

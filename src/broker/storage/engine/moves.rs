@@ -45,13 +45,16 @@ impl LogStorage {
         self.engine.fail_log_dir(error);
     }
 
-    /// Follows the other users of the directory if they have seen it fail or hang, and publishes its size and load.
+    /// Follows the other users of the directory if they have seen it fail or hang, publishes its size and load, and adjusts its
+    /// share of the cache.
     pub(crate) fn tick(&self) {
         let engine = &self.engine;
         engine.log_dir().failure().into_iter().for_each(|why| engine.go_offline(why));
         engine.signals.dir_checked.notify();
         engine.share().record_bytes.set_signed(engine.logs.bytes().cast_signed());
         engine.publish_load();
+        let cache = &engine.journal.cache;
+        cache.set_budget(engine.cache_share.borrow_mut().step(cache.take_intake(), cache.memory_bytes()));
     }
 
     /// Whether the journal or a receipt shows that the directory has had a log.

@@ -14,6 +14,7 @@ use super::repair::Repairs;
 use super::shortage::Shortage;
 use super::sorter::Sorting;
 use super::{StorageConf, StorageSetup};
+use crate::cache_shares::CacheShare;
 use crate::journal::{Holds, Journal};
 use crate::log::TailCache;
 use crate::status::{LogState, Work};
@@ -25,6 +26,7 @@ use ringlog_io::{Files, World};
 use ringlog_log::plan::Limits;
 use ringlog_metrics::dirs::{DirShare, LogDir, LogDirs};
 use ringlog_metrics::{Gauge, ShardMetrics};
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -53,6 +55,7 @@ pub(super) struct Engine {
     pub(super) closed: ClosedLogs,
     pub(super) checkpoints_due: DueLogs,
     pub(super) journal: Rc<Journal>,
+    pub(super) cache_share: RefCell<CacheShare>,
     pub(super) disk: DiskState,
     pub(super) shortage: Shortage,
     pub(super) repairs: Repairs,
@@ -98,7 +101,11 @@ impl Engine {
         StorageSetup { world, conf, metrics, reserve, disk }: StorageSetup,
     ) -> Self {
         let cache_bytes = conf.tail_cache_bytes / usize::from(conf.shards);
-        let cache = TailCache::new(cache_bytes - Limits::index_bytes(cache_bytes));
+        let budget = cache_bytes - Limits::index_bytes(cache_bytes);
+        // Sweeps of the journal take their memory from the budget too.
+        let own_bytes = budget / 4 + Limits::read_around_bytes(cache_bytes);
+        let (cache, cache_share) =
+            (TailCache::new(budget), CacheShare::new(disk.cache.clone(), budget, own_bytes).into());
         let journal = Journal::new(&world, &files, cache, &conf.dir);
         let (shortage, disk) = (Shortage::new(journal.unwritten.clone()), DiskState::new(disk));
         Engine {
@@ -113,6 +120,7 @@ impl Engine {
             closed: ClosedLogs::new(journal.clone()),
             checkpoints_due: DueLogs::default(),
             journal,
+            cache_share,
             disk,
             shortage,
             repairs: Repairs::default(),

@@ -112,7 +112,9 @@ impl CachedRange {
 
 #[derive(Debug, Default)]
 struct Shared {
-    budget: usize,
+    budget: Cell<usize>,
+    /// The bytes that the main queue has taken in since `take_intake`.
+    intake_bytes: Cell<u64>,
     /// The part of the budget that may be used now.
     limit: Cell<usize>,
     cached_bytes: Cell<usize>,
@@ -137,13 +139,33 @@ impl TailCache {
     /// Creates a cache of at most `budget` bytes.
     #[must_use]
     pub(crate) fn new(budget: usize) -> Self {
-        TailCache(Rc::new(Shared { budget, limit: Cell::new(budget), ..Shared::default() }))
+        TailCache(Rc::new(Shared {
+            budget: Cell::new(budget),
+            limit: Cell::new(budget),
+            ..Shared::default()
+        }))
     }
 
     /// Sets whether the cache may become larger than it has ever been.
     pub(crate) fn allow_growth(&self, is_allowed: bool) {
         let Shared { budget, limit, reached_bytes, .. } = &*self.0;
-        limit.set(if is_allowed { *budget } else { reached_bytes.get().max(LIMIT_BYTES_MIN).min(*budget) });
+        limit.set(if is_allowed {
+            budget.get()
+        } else {
+            reached_bytes.get().max(LIMIT_BYTES_MIN).min(budget.get())
+        });
+    }
+
+    /// Changes the budget, and evicts what exceeds it. A larger one takes effect with the next `allow_growth`.
+    pub(crate) fn set_budget(&self, bytes: usize) {
+        self.0.budget.set(bytes);
+        self.0.limit.update(|limit| limit.min(bytes));
+        self.make_room();
+    }
+
+    /// The bytes that were added to stay since the last call.
+    pub(crate) fn take_intake(&self) -> u64 {
+        self.0.intake_bytes.take()
     }
 
     /// The size to which the cache may grow now.
@@ -194,7 +216,10 @@ impl TailCache {
         cached_ranges.set(cached_ranges.get() + 1);
         cached_bytes.set(cached_bytes.get() + held_bytes);
         match queue {
-            CacheQueue::Main => main.push_back(range.clone()),
+            CacheQueue::Main => {
+                self.0.intake_bytes.update(|bytes| bytes + held_bytes as u64);
+                main.push_back(range.clone());
+            }
             CacheQueue::Probation => {
                 probation_bytes.set(probation_bytes.get() + held_bytes);
                 probation.push_back(range.clone());
@@ -346,7 +371,7 @@ impl CachedRanges {
 
     /// Forgets the evicted ranges that were read so long ago that the cache couldn't have kept them.
     pub(super) fn forget_old(&self, cache: &TailCache) {
-        let ranges_max = (cache.0.cached_ranges.get() + cache.0.budget / READ_BYTES_MAX) as u64;
+        let ranges_max = (cache.0.cached_ranges.get() + cache.0.budget.get() / READ_BYTES_MAX) as u64;
         let is_old = |it: &CachedRange| {
             it.is_evicted() && it.used_at.get() + REMEMBERED_CACHES * ranges_max < it.clock.get()
         };

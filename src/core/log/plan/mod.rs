@@ -80,8 +80,14 @@ impl Limits {
             file_bytes: block_floor(file_bytes).clamp(*Self::FILE_BYTES.start(), *Self::FILE_BYTES.end()),
             dead_bytes: journal_bytes,
             replay_pieces: ((Self::index_bytes(cache_bytes) / Layout::ENTRY_BYTES) as u64).max(64),
-            read_around_bytes: (cache_bytes / 2).min(256 << 20),
+            read_around_bytes: Self::read_around_bytes(cache_bytes),
         }
+    }
+
+    /// The part of a shard's share of the cache that data from the journal's files may take.
+    #[must_use]
+    pub fn read_around_bytes(cache_bytes: usize) -> usize {
+        (cache_bytes / 2).min(256 << 20)
     }
 
     /// The part of a shard's share of the cache that the index entries of uncovered pieces may take.
