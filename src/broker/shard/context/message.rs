@@ -423,7 +423,7 @@ pub enum ToMetadata {
         index: u64,
         records: Vec<MetadataRecord>,
     },
-    /// To the other shards: read this state of the metadata from now on.
+    /// To every shard: read this state of the metadata from now on.
     Adopt {
         /// The last entry of the metadata log that the state includes.
         index: u64,

@@ -72,9 +72,8 @@ impl MetadataWriter {
         (view.clone(), MetadataWriter(view))
     }
 
-    /// Gives access to the state, which other shards may be reading too.
-    pub fn change<T>(&self, change: impl FnOnce(&mut Arc<ClusterState>) -> T) -> T {
-        change(&mut self.0.state.borrow_mut())
+    pub fn replace(&self, state: Arc<ClusterState>) {
+        self.0.state.replace(state);
     }
 
     /// Returns whether the active controller has changed.

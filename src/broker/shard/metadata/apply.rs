@@ -1,14 +1,12 @@
 //! Takes a shard from one state of the metadata to the next.
 //!
-//! The first shard applies each committed change once (`copies`), and every shard then adopts the result. A change is complete
-//! when the replicas of all shards have applied it too. The response to CreateTopics waits for that, so a client can produce to
-//! the new topic at once (row 16 of `docs/kafka-behaviour.md`). The next change waits too, because it reuses a copy.
+//! Changes are adopted one after the other. A change is complete when the replicas of this shard have applied it too.
+//! The response to CreateTopics waits for that, so a client can produce to the new topic at once (row 16 of
+//! `docs/kafka-behaviour.md`).
 
-use super::copies::SpareCopy;
 use super::{Metadata, logging};
-use bytes::Bytes;
 use ringlog_base::{SortedSet, TopicPartition};
-use ringlog_cluster::{ClusterState, MetadataRecord};
+use ringlog_cluster::ClusterState;
 use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::{
     ChangeScope, MetadataChange, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares,
@@ -16,101 +14,59 @@ use ringlog_shard_context::message::{
 };
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The first shard pauses before it applies a change with more records than this. It has just applied them to the quorum's
-/// copy of the metadata, and the pause lets it serve clients in between.
-const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
-const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
-
-/// A queued step. Its number is the last entry of the metadata log that it includes.
-pub(super) enum Step {
-    /// On the first shard: replace the metadata.
-    Install(u64, Bytes),
-    /// On the first shard: apply records.
-    Apply(u64, Vec<MetadataRecord>),
-    /// On the other shards: read this state from now on.
-    Adopt(u64, Arc<ClusterState>, Arc<MetadataChange>),
-    /// The metadata is unchanged, but a partition that couldn't be opened is tried again.
-    Reopen(TopicPartition),
+/// The newest state of the metadata, and all that has changed since the state that this shard reads.
+pub(super) struct Update {
+    /// The last entry of the metadata log that the state includes.
+    pub(super) index: u64,
+    pub(super) state: Arc<ClusterState>,
+    pub(super) change: Arc<MetadataChange>,
 }
 
 impl Metadata {
-    pub(super) fn queue(&self, step: Step) {
-        let mut steps = self.steps.borrow_mut();
-        match (steps.back_mut(), step) {
-            // Each step waits for all shards, so a burst of small changes is taken in one.
-            (Some(Step::Apply(last, queued)), Step::Apply(index, records))
-                if queued.len() + records.len() <= RECORDS_WITHOUT_PAUSE_MAX =>
-            {
-                *last = index;
-                queued.extend(records);
-            }
-            (_, step) => steps.push_back(step),
+    /// A shard that is behind skips the states in between, so that it keeps no further copy in use. It never skips the
+    /// first state, from which all shards recover their logs.
+    pub(super) fn queue_update(&self, mut update: Update) {
+        let mut updates = self.updates.borrow_mut();
+        if let Some(Update { mut change, .. }) =
+            updates.pop_back_if(|it| !matches!(it.change.scope, ChangeScope::Start))
+        {
+            Arc::make_mut(&mut change).append(&update.change);
+            update.change = change;
         }
-        self.step_due.notify();
+        updates.push_back(update);
+        self.work_due.notify();
     }
 
-    /// On the first shard: notes that a shard has adopted the newest state.
-    pub(super) fn count_adoption(&self) {
-        self.shards_behind.update(|count| count - 1);
-        self.step_due.notify();
+    /// Has a partition that couldn't be opened tried again.
+    pub(super) fn queue_reopening(&self, partition: TopicPartition) {
+        self.to_reopen.borrow_mut().insert(partition);
+        self.work_due.notify();
     }
 
-    fn next_step(&self) -> Option<Step> {
-        self.steps.borrow_mut().pop_front_if(|_| self.shards_behind.get() == 0)
-    }
-
-    /// Takes the queued steps until the shard ends.
+    /// Adopts updates and reopens partitions until the shard ends.
     pub(super) async fn apply_task(self: Rc<Self>) {
-        let mut spare = SpareCopy::default();
         loop {
-            self.step_due.notified().await;
-            while let Some(step) = self.next_step() {
-                if matches!(&step, Step::Apply(_, all) if all.len() > RECORDS_WITHOUT_PAUSE_MAX) {
-                    self.node.world().sleep(LARGE_CHANGE_PAUSE).await;
-                }
-                self.take_step(step, &mut spare).await;
+            self.work_due
+                .until(|| !self.updates.borrow().is_empty() || !self.to_reopen.borrow().is_empty())
+                .await;
+            let next = self.updates.borrow_mut().pop_front();
+            if let Some(Update { index, state, change }) = next {
+                self.view.replace(state);
+                self.announce(&change);
+                self.apply_to_replicas(change.scope.clone()).await;
+                self.report_applied(index, change.tier_heads.clone());
+            }
+            let partitions = self.to_reopen.take();
+            if !partitions.is_empty() {
+                self.apply_to_replicas(ChangeScope::Changed {
+                    topics: Vec::new(),
+                    partitions,
+                    brokers: SortedSet::new(),
+                })
+                .await;
             }
         }
-    }
-
-    async fn take_step(&self, step: Step, spare: &mut SpareCopy) {
-        let node = self.node.id();
-        let (index, change) = match step {
-            Step::Install(index, state) => {
-                let state = ClusterState::decode(state).expect("the quorum sends valid metadata");
-                (index, self.share(index, self.view.change(|current| spare.install(current, state, node))))
-            }
-            Step::Apply(index, records) => {
-                (index, self.share(index, self.view.change(|current| spare.apply(current, records, node))))
-            }
-            Step::Adopt(index, state, change) => {
-                self.view.change(|current| *current = state);
-                (index, change)
-            }
-            Step::Reopen(partition) => {
-                let (partitions, brokers) = ([partition].into_iter().collect(), SortedSet::new());
-                return self
-                    .apply_to_replicas(ChangeScope::Changed { topics: Vec::new(), partitions, brokers })
-                    .await;
-            }
-        };
-        self.announce(&change);
-        self.apply_to_replicas(change.scope.clone()).await;
-        self.report_applied(index, change.tier_heads.clone());
-    }
-
-    /// Has the other shards adopt the first shard's state.
-    fn share(&self, index: u64, change: MetadataChange) -> Arc<MetadataChange> {
-        let (state, change) = (self.view.change(|current| current.clone()), Arc::new(change));
-        self.shards_behind.set(self.node.every_shard().count());
-        self.node.with_outbox(|out| {
-            for shard in self.node.every_shard().filter(|shard| *shard != FIRST_SHARD) {
-                out.send(shard, ToMetadata::Adopt { index, state: state.clone(), change: change.clone() });
-            }
-        });
-        change
     }
 
     /// Tells the parts of this shard what has changed for them.

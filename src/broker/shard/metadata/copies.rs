@@ -2,39 +2,109 @@
 //!
 //! Shards read their copy without a lock, so a copy can't change while it is in use. Two copies therefore take turns: a change
 //! is applied to the spare copy, which the shards then adopt. The other copy becomes the spare, and catches up before the next
-//! change. A node with a single shard changes its only copy in place.
+//! change. A shard that is stuck, for example on a disk, keeps its old copy and holds up nobody: the others get a new spare.
 
+use bytes::Bytes;
+use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
-use ringlog_shard_context::message::{ChangeScope, MetadataChange};
+use ringlog_shard_context::message::{ChangeScope, MetadataChange, ToMetadata};
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The copy of the metadata that the shards don't read at present.
+/// The shard pauses before it applies a change with more records than this. It has just applied them to the quorum's copy of the
+/// metadata, and the pause lets it serve clients in between.
+const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
+const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
+
+/// A change waits this many pauses for the shards to leave the spare copy. After that, making a new copy is quicker.
+const SPARE_PAUSES_MAX: usize = 50;
+const SPARE_PAUSE: Duration = Duration::from_millis(1);
+
+/// What the quorum has committed. The number is the last entry of the metadata log that it includes.
+pub(super) enum Committed {
+    State(u64, Bytes),
+    Records(u64, Vec<MetadataRecord>),
+}
+
+/// The committed changes that the shards haven't been sent yet.
 #[derive(Default)]
-pub(super) struct SpareCopy {
-    /// The copy, and the records that it lacks. `None` until a change finds the current copy in use.
+pub(super) struct Distributor {
+    queue: RefCell<VecDeque<Committed>>,
+    queued: Notify,
+}
+
+impl Distributor {
+    pub(super) fn queue(&self, committed: Committed) {
+        let mut queue = self.queue.borrow_mut();
+        match (queue.back_mut(), committed) {
+            (Some(Committed::Records(last, queued)), Committed::Records(index, records))
+                if queued.len() + records.len() <= RECORDS_WITHOUT_PAUSE_MAX =>
+            {
+                *last = index;
+                queued.extend(records);
+            }
+            (_, committed) => queue.push_back(committed),
+        }
+        self.queued.notify();
+    }
+
+    /// Applies the queued changes and sends the results to all shards, until the shard ends.
+    pub(super) async fn run(&self, node: &NodeContext) {
+        let mut copies = Copies::default();
+        loop {
+            self.queued.until(|| !self.queue.borrow().is_empty()).await;
+            for _ in (0..SPARE_PAUSES_MAX).take_while(|_| copies.is_spare_in_use()) {
+                node.world().sleep(SPARE_PAUSE).await;
+            }
+            let committed = self.queue.borrow_mut().pop_front().expect("only this task takes changes");
+            let (index, change) = match committed {
+                Committed::State(index, state) => {
+                    let state = ClusterState::decode(state).expect("the quorum sends valid metadata");
+                    (index, copies.install(state, node.id()))
+                }
+                Committed::Records(index, records) => {
+                    if records.len() > RECORDS_WITHOUT_PAUSE_MAX {
+                        node.world().sleep(LARGE_CHANGE_PAUSE).await;
+                    }
+                    (index, copies.apply(records, node.id()))
+                }
+            };
+            let (state, change) = (&copies.current, Arc::new(change));
+            let adopt = || ToMetadata::Adopt { index, state: state.clone(), change: change.clone() };
+            node.with_outbox(|out| node.every_shard().for_each(|shard| out.send(shard, adopt())));
+        }
+    }
+}
+
+#[derive(Default)]
+struct Copies {
+    current: Arc<ClusterState>,
+    /// The copy that the shards have read before, and the records that it lacks.
     spare: Option<(Arc<ClusterState>, Vec<MetadataRecord>)>,
     /// Whether the node has received the metadata since the process started.
     is_installed: bool,
 }
 
-impl SpareCopy {
+impl Copies {
+    fn is_spare_in_use(&self) -> bool {
+        self.spare.as_ref().is_some_and(|(spare, _)| Arc::strong_count(spare) > 1)
+    }
+
     /// Replaces the metadata. Except at the start, this means that the node has missed some changes, so every topic may
     /// have changed.
-    pub(super) fn install(
-        &mut self,
-        current: &mut Arc<ClusterState>,
-        state: ClusterState,
-        node: NodeId,
-    ) -> MetadataChange {
-        let (before, after) = (topic_names(current), topic_names(&state));
+    fn install(&mut self, state: ClusterState, node: NodeId) -> MetadataChange {
+        let (before, after) = (topic_names(&self.current), topic_names(&state));
         let mut change = MetadataChange {
-            revocation: current.revoked_by(&state),
+            revocation: self.current.revoked_by(&state),
             standings: vec![state.is_active(node)],
             ..MetadataChange::default()
         };
-        (*current, self.spare) = (Arc::new(state), None);
+        (self.current, self.spare) = (Arc::new(state), None);
         if std::mem::replace(&mut self.is_installed, true) {
             let deleted = before.iter().filter(|(id, _)| !after.contains_key(id));
             change.deleted_topics = Some(deleted.map(|(_, name)| name.clone()).collect());
@@ -46,22 +116,13 @@ impl SpareCopy {
         change
     }
 
-    /// Makes `current` a copy that has the records too. This is cheap if no shard reads the spare copy any more.
-    pub(super) fn apply(
-        &mut self,
-        current: &mut Arc<ClusterState>,
-        records: Vec<MetadataRecord>,
-        node: NodeId,
-    ) -> MetadataChange {
-        if let Some(state) = Arc::get_mut(current) {
-            self.spare = None;
-            return apply(state, &records, node);
-        }
-        let (mut next, lacking) = self.spare.take().unwrap_or_else(|| (current.clone(), Vec::new()));
+    /// Applies records to the spare copy, and swaps the copies. A spare that a shard still reads is copied first.
+    fn apply(&mut self, records: Vec<MetadataRecord>, node: NodeId) -> MetadataChange {
+        let (mut next, lacking) = self.spare.take().unwrap_or_else(|| (self.current.clone(), Vec::new()));
         let state = Arc::make_mut(&mut next);
         lacking.iter().for_each(|record| state.apply(record));
         let change = apply(state, &records, node);
-        self.spare = Some((std::mem::replace(current, next), records));
+        self.spare = Some((std::mem::replace(&mut self.current, next), records));
         change
     }
 }
@@ -119,29 +180,24 @@ fn topic_names(state: &ClusterState) -> SortedMap<TopicId, Str> {
 mod tests {
     use super::*;
 
-    fn record(next: i64) -> MetadataRecord {
-        MetadataRecord::ProducerIds { next }
-    }
-
-    #[test]
-    fn two_copies_take_turns_and_neither_changes_while_it_is_read() {
-        let (mut spare, mut current) = (SpareCopy::default(), Arc::<ClusterState>::default());
-        let (mut expected, mut addresses) = (ClusterState::default(), SortedSet::new());
+    /// Applies changes while shards read each state. Returns how many copies were made.
+    fn count_copies(is_one_stuck: bool) -> usize {
+        let (mut copies, mut expected) = (Copies::default(), ClusterState::default());
+        let (stuck, mut addresses) = (is_one_stuck.then(|| copies.current.clone()), SortedSet::new());
         for next in 1..10 {
-            let read = current.clone();
-            spare.apply(&mut current, vec![record(next)], NodeId(1));
+            let (read, record) = (copies.current.clone(), MetadataRecord::ProducerIds { next });
+            addresses.insert(Arc::as_ptr(&read));
+            copies.apply(vec![record.clone()], NodeId(1));
             assert_eq!(*read, expected);
-            expected.apply(&record(next));
-            assert_eq!(*current, expected);
-            addresses.insert(Arc::as_ptr(&current));
+            expected.apply(&record);
+            assert_eq!(*copies.current, expected);
         }
-        assert_eq!(addresses.len(), 2);
+        assert!(stuck.is_none_or(|state| *state == ClusterState::default()));
+        addresses.len()
     }
 
     #[test]
-    fn a_single_reader_needs_no_spare_copy() {
-        let (mut spare, mut current) = (SpareCopy::default(), Arc::<ClusterState>::default());
-        spare.apply(&mut current, vec![record(1)], NodeId(1));
-        assert_eq!((current.applied(), spare.spare.is_none()), (1, true));
+    fn two_copies_take_turns_and_a_stuck_shard_costs_one_more() {
+        assert_eq!([false, true].map(count_copies), [2, 3]);
     }
 }

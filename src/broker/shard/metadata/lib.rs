@@ -18,16 +18,17 @@ mod quorum;
 mod registration;
 mod shutdown;
 
-use apply::Step;
+use apply::Update;
 use clock::ClockKeeper;
 pub use clock::{CLOCK_FILE, clock_file_at};
+use copies::{Committed, Distributor};
 use health::Health;
 use lease::LeaseKeeper;
 use logging::{BrokerLogger, Obstacle, WaitLogger};
 use quorum::MetadataQuorum;
 use registration::BrokerLifecycle;
-use ringlog_base::NodeId;
 use ringlog_base::notify::Notify;
+use ringlog_base::{NodeId, SortedSet, TopicPartition};
 use ringlog_cluster::ClusterState;
 use ringlog_io::LocalBoxFuture;
 use ringlog_metrics::NodeMetrics;
@@ -40,9 +41,8 @@ use ringlog_shard_context::view::MetadataWriter;
 use ringlog_storage::DataDir;
 use ringlog_wire::Str;
 use shutdown::Shutdown;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
-
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,11 +54,12 @@ const LOGGING_PAUSE: Duration = Duration::from_secs(1);
 pub struct Metadata {
     node: Rc<NodeContext>,
     view: MetadataWriter,
-    /// The steps that this shard hasn't taken yet, in order.
-    steps: RefCell<VecDeque<Step>>,
-    step_due: Notify,
-    /// On the first shard: how many shards haven't applied the newest state to their replicas yet.
-    shards_behind: Cell<usize>,
+    /// What this shard hasn't adopted yet.
+    updates: RefCell<VecDeque<Update>>,
+    to_reopen: RefCell<SortedSet<TopicPartition>>,
+    work_due: Notify,
+    /// Used only on the first shard.
+    distributor: Distributor,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
     /// This node's part in the quorum; `None` except on the first shard.
@@ -95,9 +96,10 @@ impl Metadata {
         Rc::new(Metadata {
             node,
             view,
-            steps: RefCell::default(),
-            step_due: Notify::default(),
-            shards_behind: Cell::default(),
+            updates: RefCell::default(),
+            to_reopen: RefCell::default(),
+            work_due: Notify::default(),
+            distributor: Distributor::default(),
             health,
             shutdown,
             quorum,
@@ -121,6 +123,8 @@ impl Metadata {
                 self.node.world().spawn(self.clone().logging_task());
             }
             let (Some(quorum), Some(lifecycle)) = (&self.quorum, &self.lifecycle) else { return Ok(()) };
+            let this = self.clone();
+            self.node.world().spawn(async move { this.distributor.run(&this.node).await });
             quorum.start().await?;
             _ = self.clock.set(ClockKeeper::start(&self.node, &self.dirs).await);
             self.node.world().spawn(lifecycle.clone().registration_task());
@@ -160,10 +164,12 @@ impl Metadata {
 
     pub fn handle(self: &Rc<Self>, message: ToMetadata, out: &mut Outbox) {
         match message {
-            ToMetadata::Install { index, state } => self.queue(Step::Install(index, state)),
-            ToMetadata::Apply { index, records } => self.queue(Step::Apply(index, records)),
-            ToMetadata::Adopt { index, state, change } => self.queue(Step::Adopt(index, state, change)),
-            ToMetadata::Reopen(partition) => self.queue(Step::Reopen(partition)),
+            ToMetadata::Install { index, state } => self.distributor.queue(Committed::State(index, state)),
+            ToMetadata::Apply { index, records } => {
+                self.distributor.queue(Committed::Records(index, records))
+            }
+            ToMetadata::Adopt { index, state, change } => self.queue_update(Update { index, state, change }),
+            ToMetadata::Reopen(partition) => self.queue_reopening(partition),
             ToMetadata::Controller(controller) => {
                 self.view.set_controller(controller);
             }
@@ -187,7 +193,6 @@ impl Metadata {
             }
             ToMetadata::Propose { from, commands } => self.quorum().propose(from, commands),
             ToMetadata::Applied { shard, index, records } => {
-                self.count_adoption();
                 self.quorum().shard_applied(shard, index, records);
             }
             ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),

@@ -119,7 +119,7 @@ pub struct TxnMarkers {
 }
 
 /// What a change of the metadata means for the parts of a shard.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct MetadataChange {
     pub scope: ChangeScope,
     pub revocation: Revocation,
@@ -130,6 +130,33 @@ pub struct MetadataChange {
     pub tier_heads: Option<Vec<TopicPartition>>,
     /// Whether this broker was in service after each record about it.
     pub standings: Vec<bool>,
+}
+
+impl MetadataChange {
+    /// Adds the change that follows this one. Neither may be the start.
+    pub fn append(&mut self, later: &MetadataChange) {
+        if let (
+            ChangeScope::Changed { topics, partitions, brokers },
+            ChangeScope::Changed { topics: more_topics, partitions: more_partitions, brokers: more_brokers },
+        ) = (&mut self.scope, &later.scope)
+        {
+            let known: SortedSet<TopicId> = topics.iter().chain(more_topics).copied().collect();
+            *topics = known.into_iter().collect();
+            partitions.extend(more_partitions.iter().copied());
+            brokers.extend(more_brokers.iter().copied());
+        }
+        self.revocation.users.extend(later.revocation.users.iter().cloned());
+        self.revocation.tokens.extend(later.revocation.tokens.iter().cloned());
+        if let Some(deleted) = &later.deleted_topics {
+            self.deleted_topics.get_or_insert_default().extend_from_slice(deleted);
+        }
+        self.changes_group_settings |= later.changes_group_settings;
+        self.tier_heads = self.tier_heads.take().zip(later.tier_heads.as_ref()).map(|(mut heads, more)| {
+            heads.extend(more);
+            heads
+        });
+        self.standings.extend(&later.standings);
+    }
 }
 
 /// The replicas that a change of the metadata concerns.
