@@ -45,6 +45,10 @@ impl CacheShare {
         CacheShare { totals, equal_bytes, own_bytes, budget: equal_bytes, intake, seen_bytes: 0 }
     }
 
+    pub(crate) fn budget(&self) -> usize {
+        self.budget
+    }
+
     /// Returns the engine's new budget. `taken_bytes` is what it has taken in since the last step, and `held_bytes` what it holds.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a fraction of a size")]
     pub(crate) fn step(&mut self, taken_bytes: u64, held_bytes: usize) -> usize {

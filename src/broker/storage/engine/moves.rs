@@ -53,8 +53,7 @@ impl LogStorage {
         engine.signals.dir_checked.notify();
         engine.share().record_bytes.set_signed(engine.logs.bytes().cast_signed());
         engine.publish_load();
-        let cache = &engine.journal.cache;
-        cache.set_budget(engine.cache_share.borrow_mut().step(cache.take_intake(), cache.memory_bytes()));
+        engine.journal.cache.adjust_budget();
     }
 
     /// Whether the journal or a receipt shows that the directory has had a log.

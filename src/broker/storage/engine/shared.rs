@@ -26,7 +26,6 @@ use ringlog_io::{Files, World};
 use ringlog_log::plan::Limits;
 use ringlog_metrics::dirs::{DirShare, LogDir, LogDirs};
 use ringlog_metrics::{Gauge, ShardMetrics};
-use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -55,7 +54,6 @@ pub(super) struct Engine {
     pub(super) closed: ClosedLogs,
     pub(super) checkpoints_due: DueLogs,
     pub(super) journal: Rc<Journal>,
-    pub(super) cache_share: RefCell<CacheShare>,
     pub(super) disk: DiskState,
     pub(super) shortage: Shortage,
     pub(super) repairs: Repairs,
@@ -104,8 +102,7 @@ impl Engine {
         let budget = cache_bytes - Limits::index_bytes(cache_bytes);
         // Sweeps of the journal take their memory from the budget too.
         let own_bytes = budget / 4 + Limits::read_around_bytes(cache_bytes);
-        let (cache, cache_share) =
-            (TailCache::new(budget), CacheShare::new(disk.cache.clone(), budget, own_bytes).into());
+        let cache = TailCache::with_share(CacheShare::new(disk.cache.clone(), budget, own_bytes));
         let journal = Journal::new(&world, &files, cache, &conf.dir);
         let (shortage, disk) = (Shortage::new(journal.unwritten.clone()), DiskState::new(disk));
         Engine {
@@ -120,7 +117,6 @@ impl Engine {
             closed: ClosedLogs::new(journal.clone()),
             checkpoints_due: DueLogs::default(),
             journal,
-            cache_share,
             disk,
             shortage,
             repairs: Repairs::default(),

@@ -13,6 +13,7 @@
 
 use super::ranges::Ranges;
 use super::rope::Rope;
+use crate::cache_shares::CacheShare;
 use bytes::Bytes;
 use ringlog_base::SortedMap;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
@@ -113,7 +114,9 @@ impl CachedRange {
 #[derive(Debug, Default)]
 struct Shared {
     budget: Cell<usize>,
-    /// The bytes that the main queue has taken in since `take_intake`.
+    /// Decides the budget, unless that is fixed.
+    share: RefCell<Option<CacheShare>>,
+    /// The bytes that the main queue has taken in since `adjust_budget`.
     intake_bytes: Cell<u64>,
     /// The part of the budget that may be used now.
     limit: Cell<usize>,
@@ -146,6 +149,13 @@ impl TailCache {
         }))
     }
 
+    /// Creates a cache whose budget follows the load of the node's engines.
+    pub(crate) fn with_share(share: CacheShare) -> Self {
+        let cache = TailCache::new(share.budget());
+        cache.0.share.replace(Some(share));
+        cache
+    }
+
     /// Sets whether the cache may become larger than it has ever been.
     pub(crate) fn allow_growth(&self, is_allowed: bool) {
         let Shared { budget, limit, reached_bytes, .. } = &*self.0;
@@ -156,16 +166,13 @@ impl TailCache {
         });
     }
 
-    /// Changes the budget, and evicts what exceeds it. A larger one takes effect with the next `allow_growth`.
-    pub(crate) fn set_budget(&self, bytes: usize) {
-        self.0.budget.set(bytes);
-        self.0.limit.update(|limit| limit.min(bytes));
+    /// Lends or borrows memory, and evicts what exceeds the new budget. A larger one takes effect with the next `allow_growth`.
+    pub(crate) fn adjust_budget(&self) {
+        let Some(share) = &mut *self.0.share.borrow_mut() else { return };
+        let budget = share.step(self.0.intake_bytes.take(), self.memory_bytes());
+        self.0.budget.set(budget);
+        self.0.limit.update(|limit| limit.min(budget));
         self.make_room();
-    }
-
-    /// The bytes that were added to stay since the last call.
-    pub(crate) fn take_intake(&self) -> u64 {
-        self.0.intake_bytes.take()
     }
 
     /// The size to which the cache may grow now.
