@@ -34,8 +34,8 @@ pub struct RtConf {
     pub owners: u16,
     /// Whether to pin each shard to one processor.
     pub pin: bool,
-    /// The processors to pin the shards to, however many they are. Empty for all that the process may use.
-    pub processors: Vec<usize>,
+    /// Whether the processors that the process may use are meant for it alone.
+    pub owns_processors: bool,
     /// Whether the shards use io_uring. `None` takes the choice from `RINGLOG_IO_BACKEND`, for programs without the
     /// broker's settings.
     pub backend: Option<IoBackend>,
@@ -98,7 +98,7 @@ impl RtConf {
             shards,
             owners: shards,
             pin: true,
-            processors: Vec::new(),
+            owns_processors: false,
             backend: None,
             logs_fallback: false,
             spin: Duration::ZERO,

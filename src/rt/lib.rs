@@ -95,5 +95,5 @@ pub use start::{
 };
 pub use stop::{Stop, StopSignals, spawn_helper};
 pub use thread_waker::TickTrigger;
-pub use topology::forbidden_processors;
+pub use topology::restrict_processors;
 pub use world::RtWorld;

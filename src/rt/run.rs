@@ -207,11 +207,11 @@ fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) ->
 
 /// The processor for each shard. Empty if the shards aren't to be pinned.
 ///
-/// Without a list, shards aren't pinned if there are fewer shards than processors, as in a container with a CPU limit. Pinning
-/// would then put every broker on the machine on the same few processors.
+/// On a shared machine, shards aren't pinned if there are fewer shards than processors, as in a container with a CPU limit.
+/// Pinning would then put every broker on the machine on the same few processors.
 fn processors_to_pin(conf: &RtConf, prepared: &PreparedConf) -> Vec<usize> {
-    let ids = if conf.processors.is_empty() { allowed_processors() } else { conf.processors.clone() };
-    if !conf.pin || conf.processors.is_empty() && usize::from(conf.shards) < ids.len() {
+    let ids = allowed_processors();
+    if !conf.pin || !conf.owns_processors && usize::from(conf.shards) < ids.len() {
         return Vec::new();
     }
     let working = prepared.dirs.iter().filter(|dir| dir.root.is_some());

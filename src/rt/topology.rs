@@ -13,6 +13,8 @@ use std::mem::MaybeUninit;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+const CALLING_THREAD: libc::pid_t = 0;
+
 /// What matters about one processor. Whatever the kernel hides counts as unremarkable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Processor {
@@ -95,7 +97,7 @@ pub(super) fn allowed_processors() -> Vec<usize> {
     let mut set = MaybeUninit::<libc::cpu_set_t>::zeroed();
     // SAFETY: the call fills a set of the size passed to it; a set of all zeros is valid as well.
     let set = unsafe {
-        libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), set.as_mut_ptr());
+        libc::sched_getaffinity(CALLING_THREAD, size_of::<libc::cpu_set_t>(), set.as_mut_ptr());
         set.assume_init()
     };
     let count = usize::try_from(libc::CPU_SETSIZE).unwrap_or(0);
@@ -103,21 +105,31 @@ pub(super) fn allowed_processors() -> Vec<usize> {
     (0..count).filter(|&processor| unsafe { libc::CPU_ISSET(processor, &set) }).collect()
 }
 
-/// The processors of a list that this process may not use.
-#[must_use]
-pub fn forbidden_processors(list: &[usize]) -> Vec<usize> {
+/// Keeps all threads of this process, and those that they start later, on some processors.
+///
+/// # Errors
+/// The number of a processor that this process may not use.
+pub fn restrict_processors(processors: &[usize]) -> Result<(), usize> {
     let allowed = allowed_processors();
-    list.iter().copied().filter(|it| !allowed.contains(it)).collect()
+    processors.iter().find(|it| !allowed.contains(it)).map_or(Ok(()), |forbidden| Err(*forbidden))?;
+    let threads =
+        entries(Path::new("/proc/self/task")).filter_map(|it| it.file_name()?.to_str()?.parse().ok());
+    threads.chain([CALLING_THREAD]).for_each(|thread| set_affinity(thread, processors));
+    Ok(())
 }
 
 /// Pins the calling thread to one of `allowed_processors()`.
 pub(super) fn pin_thread(processor: usize) {
+    set_affinity(CALLING_THREAD, &[processor]);
+}
+
+fn set_affinity(thread: libc::pid_t, processors: &[usize]) {
     // SAFETY: all zeros is an empty set, `CPU_SET` checks its index, and the kernel only reads the set. If the call
-    // fails, the thread stays unpinned.
+    // fails, the thread stays where it may run.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(processor, &mut set);
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set);
+        processors.iter().for_each(|processor| libc::CPU_SET(*processor, &mut set));
+        libc::sched_setaffinity(thread, size_of::<libc::cpu_set_t>(), &raw const set);
     }
 }
 

@@ -6,8 +6,7 @@ use ringlog_conf::BrokerConf;
 /// The number of shards that a node with this configuration has on this machine.
 #[must_use]
 pub fn shard_count(conf: &BrokerConf) -> u16 {
-    let allowed = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let cores = if conf.processors.is_empty() { allowed() } else { conf.processors.len() };
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     match conf.shards {
         0 => u16::try_from(cores).unwrap_or(u16::MAX).min(SHARDS_MAX),
         shards => shards,

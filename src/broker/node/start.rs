@@ -207,7 +207,7 @@ fn runtime_conf(
     let mut rt = RtConf::new(shards, &dirs[0]);
     (rt.owners, rt.more_dirs) = (owners, dirs[1..].to_vec());
     (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
-    (rt.spin, rt.processors) = (conf.spin, conf.processors.clone());
+    (rt.spin, rt.owns_processors) = (conf.spin, !conf.processors.is_empty());
     rt.metrics = Some(metrics.clone());
     rt.kept_file_bytes = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
     rt.resident_bytes_max = Some(conf.memory.total_bytes);

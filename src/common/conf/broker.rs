@@ -178,7 +178,7 @@ pub struct BrokerConf {
     pub initial: InitialState,
     /// Number of shards; 0 for one per core.
     pub shards: u16,
-    /// The processors for the shards; empty for all that the process may use.
+    /// The processors to run on; empty for all that the process may use.
     pub processors: Vec<usize>,
     /// The shards that own partitions; 0 if the disks decide.
     pub partition_shards: u16,

@@ -4,7 +4,7 @@
 
 use ringlog_conf::{BrokerConf, ConfigLayers};
 use ringlog_node::{owner_count, shard_count};
-use ringlog_rt::{descriptors_max, descriptors_needed, forbidden_processors};
+use ringlog_rt::{descriptors_max, descriptors_needed, restrict_processors};
 use ringlog_schemas::DECODING_BYTES_MAX;
 use std::path::{Path, PathBuf};
 
@@ -21,16 +21,19 @@ pub(super) fn default_bytes() -> u64 {
     ram_bytes() / 4
 }
 
-/// Validates the settings of a broker on this machine.
+/// Validates the settings of a broker on this machine. Restricts this process to `processor.list` first, because the default number of
+/// shards follows from that.
 ///
 /// # Errors
 /// What is wrong with the settings.
 pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String>> {
     let is_default = layers.value("memory.bytes").0.parse() == Ok(0u64);
     let mut conf = BrokerConf::check(layers, default_bytes())?;
-    if let [first, ..] = forbidden_processors(&conf.processors)[..] {
+    if !conf.processors.is_empty() {
         let remedy = "see `lscpu`, and the CPU set of the service or container";
-        return Err(vec![format!("processors: this process may not use processor {first}; {remedy}")]);
+        let refused =
+            |number| vec![format!("processor.list: this process may not use processor {number}; {remedy}")];
+        restrict_processors(&conf.processors).map_err(refused)?;
     }
     if conf.shards == 0 {
         let (owners, files_max) = (owner_count(&conf), descriptors_max() / 2);
