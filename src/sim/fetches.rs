@@ -185,6 +185,7 @@ fn a_consumer_without_a_session_gets_every_record() {
                             .topics,
                     );
                 }
+                fetch.topics.iter_mut().for_each(|topic| topic.partitions[0].partition_max_bytes = 1 << 20);
                 let response: FetchResponse =
                     client.call(FETCH, &fetch).await.expect("a record ends the wait");
                 for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {

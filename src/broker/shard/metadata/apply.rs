@@ -28,11 +28,10 @@ impl Metadata {
     /// first state, from which all shards recover their logs.
     pub(super) fn queue_update(&self, mut update: Update) {
         let mut updates = self.updates.borrow_mut();
-        if let Some(Update { mut change, .. }) =
+        if let Some(Update { change, .. }) =
             updates.pop_back_if(|it| !matches!(it.change.scope, ChangeScope::Start))
         {
-            Arc::make_mut(&mut change).append(&update.change);
-            update.change = change;
+            update.change = Arc::new(Arc::unwrap_or_clone(change).followed_by(&update.change));
         }
         updates.push_back(update);
         self.work_due.notify();

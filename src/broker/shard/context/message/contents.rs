@@ -134,7 +134,8 @@ pub struct MetadataChange {
 
 impl MetadataChange {
     /// Adds the change that follows this one. Neither may be the start.
-    pub fn append(&mut self, later: &MetadataChange) {
+    #[must_use]
+    pub fn followed_by(mut self, later: &MetadataChange) -> Self {
         if let (
             ChangeScope::Changed { topics, partitions, brokers },
             ChangeScope::Changed { topics: more_topics, partitions: more_partitions, brokers: more_brokers },
@@ -156,6 +157,7 @@ impl MetadataChange {
             heads
         });
         self.standings.extend(&later.standings);
+        self
     }
 }
 
