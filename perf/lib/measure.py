@@ -135,6 +135,7 @@ def prepare(case, peers, options, warm, raw):
         if is_kafka and (words := getattr(case, "warm_words", None)):
             warm_ups.append(rounds(peer, options, words, raw))
         settings = peer.changed() + [f"{key}={value}" for key, value in getattr(case, "settings", {}).items()]
+        settings = [f"--shards {getattr(case, 'shards', 1)}" if it == "--shards 1" else it for it in settings]
         found[peer.side] = {"warm_ups": warm_ups, "settings": settings}
     return found
 

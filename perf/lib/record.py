@@ -53,8 +53,8 @@ def header(options, started, machine, peers):
     else:
         builds = {"before": "an earlier build", "release": "its quick start's build"}
         own = lambda side: "other settings" if "=" in side else builds.get(side)
-        others = (own(peer.side) or peer.title for peer in peers[1:] if peer.side != "plain")
-        title = "Ringlog beside " + " and ".join(dict.fromkeys(others))
+        others = [own(peer.side) or peer.title for peer in peers[1:] if peer.side != "plain"]
+        title = "Ringlog beside " + " and ".join(dict.fromkeys(others)) if others else "Ringlog alone"
         if options.tls:
             title = f"{title}, both with TLS" if options.peers else "Ringlog with and without TLS"
         mode = "equal durability: all flush before they acknowledge" if options.equal else "defaults against defaults"
