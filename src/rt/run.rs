@@ -354,3 +354,20 @@ fn join_all(threads: Vec<ShardThread>) -> Result<(), StartError> {
     let ends: Vec<_> = threads.into_iter().map(ShardThread::join).collect();
     ends.into_iter().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brokers_that_share_a_machine_do_not_crowd_its_first_processors() {
+        let count = allowed_processors().len();
+        let pinned = |shards: usize, owns_processors| {
+            let conf =
+                RtConf { pin: true, owns_processors, ..RtConf::without_files(shards.try_into().unwrap()) };
+            processors_to_pin(&conf, &prepare(&conf).unwrap()).len()
+        };
+        assert_eq!([pinned(count, false), pinned(count + 1, false), pinned(1, true)], [count; 3]);
+        assert_eq!(pinned(1, false), if count == 1 { 1 } else { 0 });
+    }
+}

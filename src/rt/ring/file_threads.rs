@@ -195,8 +195,10 @@ mod tests {
         for slot in 0..100 {
             threads.begin(Submission { slot, fd: -1, call: FileCall::SyncData });
         }
+        assert!(threads.own_results.is_empty(), "the shard has made no call itself");
         assert_eq!((threads.threads.len(), threads.waiting_others.len()), (CALLS_MAX, 100 - CALLS_MAX));
         (100..110).for_each(|slot| threads.begin(durable_write(slot, -1)));
+        assert!(threads.own_results.is_empty(), "the shard has made no durable write itself");
         assert_eq!((threads.threads.len(), threads.waiting_durable.len()), (THREADS_MAX, 6));
         let mut completed: Vec<_> =
             (0..110).map(|_| wait(&mut threads)).map(|it| (it.slot, it.result)).collect();
