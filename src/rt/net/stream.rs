@@ -206,18 +206,12 @@ impl Socket {
     /// Sends a small message like `sys::send` or `send_tls`, but batched in one system call with the other small messages of
     /// this event-loop iteration.
     pub(super) async fn send_with_turn(&self, message: Bytes) -> Option<io::Result<usize>> {
-        let record = match self.tls() {
-            None => None,
-            Some(mut tls) => match tls.begin_ring_send(self, &message) {
-                None => return tls.send(self, &[message], 0),
-                record => record,
-            },
+        let Some(record) = self.tls().map(|mut tls| tls.begin_ring_send(self, &message)) else {
+            return self.send_through_ring(message).await;
         };
-        let sent = self.send_through_ring(record.clone().unwrap_or(message)).await;
-        match record.zip(self.tls()) {
-            Some((record, mut tls)) => tls.end_ring_send(self, &record, sent.unwrap_or(Ok(0))),
-            None => sent,
-        }
+        let Some(record) = record else { return self.send_tls(&[message], 0)? };
+        let sent = self.send_through_ring(record.clone()).await.unwrap_or(Ok(0));
+        self.tls()?.end_ring_send(self, &record, sent)
     }
 
     async fn send_through_ring(&self, bytes: Bytes) -> Option<io::Result<usize>> {
