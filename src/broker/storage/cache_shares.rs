@@ -1,12 +1,12 @@
 //! Divides a node's cache among its engines by what they take in, so that records stay cached equally long wherever they are.
 //!
-//! Each engine begins with an equal part. An engine that takes in less than its part's worth puts some of it aside, and the
-//! others may claim that. So the budgets never add up to more than the cache, however late an engine looks.
+//! Each engine begins with an equal part. An engine with little traffic gives up some of its part, and only then can
+//! a busier engine claim it. So the budgets never add up to more than the cache, even if an engine is slow to adjust.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// The most that an engine evicts in one step. Its pages return to the kernel a little later than another engine may use the memory.
+/// The most that an engine evicts in one step. Evicted pages stay resident for a moment, while the borrower already uses new ones.
 const EVICTED_BYTES_MAX: usize = 64 << 20;
 
 /// What the engines of a node know about each other's caches.
@@ -30,7 +30,7 @@ impl CacheTotals {
 pub(crate) struct CacheShare {
     totals: Arc<CacheTotals>,
     equal_bytes: usize,
-    /// The engine never lends this much.
+    /// The part of the budget that the engine always keeps.
     own_bytes: usize,
     budget: usize,
     /// The engine's fraction of what the caches have taken in lately, which is about as much as they hold.

@@ -1,5 +1,5 @@
-//! Limits the entries that clients can repeat at will. Repeats are counted instead of written, so a flood produces only
-//! a few lines per period.
+//! Keeps clients from flooding the audit log, for example with failed logins. Repeated entries are counted instead of
+//! written, so a flood produces only a few lines per period.
 
 use crate::{Author, Entry, Stream};
 use ringlog_base::SortedMap;

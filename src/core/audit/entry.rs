@@ -11,7 +11,7 @@ const NAME_BYTES_MAX: usize = 1024;
 const DETAILS_BYTES_MAX: usize = 64 << 10;
 
 /// The client IDs of admin tools: our commands, our console, Java's admin client (which appends a number) and rpk.
-/// Their changes never count as routine.
+/// A change that one of them makes is never treated as routine client traffic.
 const ADMIN_CLIENTS: [&str; 4] = ["ringlog-cli", "console", "adminclient-", "rpk"];
 
 /// Each stream has its own files and its own share of the space, so a flood of refusals can't push out changes.

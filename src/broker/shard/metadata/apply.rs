@@ -37,7 +37,7 @@ impl Metadata {
         self.work_due.notify();
     }
 
-    /// Has a partition that couldn't be opened tried again.
+    /// Schedules another attempt to open a partition.
     pub(super) fn queue_reopening(&self, partition: TopicPartition) {
         self.to_reopen.borrow_mut().insert(partition);
         self.work_due.notify();

@@ -21,7 +21,7 @@ use std::time::Duration;
 const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
 const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
 
-/// A change waits this many pauses for the shards to leave the spare copy. After that, making a new copy is quicker.
+/// How often a change waits for the shards to stop reading the spare copy, before it makes a new copy instead.
 const SPARE_PAUSES_MAX: usize = 50;
 const SPARE_PAUSE: Duration = Duration::from_millis(1);
 
@@ -31,7 +31,7 @@ pub(super) enum Committed {
     Records(u64, Vec<MetadataRecord>),
 }
 
-/// The committed changes that the shards haven't been sent yet.
+/// Queues committed changes, applies them, and sends the new state to every shard.
 #[derive(Default)]
 pub(super) struct Distributor {
     queue: RefCell<VecDeque<Committed>>,

@@ -35,8 +35,8 @@ struct Walked {
 }
 
 impl Start<'_> {
-    /// Reads the journals of the shards side by side, so that a start doesn't wait for the disk once for each of them. Each chain
-    /// comes with whether its end is known. Returns the heads with their true ends.
+    /// Reads the journals of the shards side by side, so that a start doesn't wait for the disk once for each of them. The flag
+    /// of each chain says whether its end is known. Returns the heads with their true ends.
     pub(super) async fn read_chains(
         &mut self,
         chains: &[(ChainHead, bool)],
