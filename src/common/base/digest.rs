@@ -1,8 +1,8 @@
-//! Keyed 128-bit digests, computed as two SipHash values (Aumasson, Bernstein 2012) by the standard library's hasher.
-//! Two different inputs have the same digest with a probability of 2^-128, and without the key nobody can construct
-//! such a pair. Use digests within one process only: another build may compute different ones.
+//! Keyed 128-bit digests, computed by SipHash-1-3 (Aumasson, Bernstein 2012). Two different inputs have the same digest
+//! with a probability of 2^-128, and without the key nobody can construct such a pair.
 
-use std::hash::{DefaultHasher, Hasher};
+use siphasher::sip128::{Hasher128, SipHasher13};
+use std::hash::Hasher;
 
 #[derive(Clone, Copy, Debug)]
 pub struct DigestKey {
@@ -18,15 +18,9 @@ impl DigestKey {
 
     /// Starts a digest over bytes that arrive in pieces.
     #[must_use]
+    #[inline]
     pub fn begin(&self) -> Digest {
-        let lane = |salt: u64| {
-            let mut lane = DefaultHasher::new();
-            lane.write(&self.words[0].to_le_bytes());
-            lane.write(&self.words[1].to_le_bytes());
-            lane.write(&salt.to_le_bytes());
-            lane
-        };
-        Digest { lanes: [lane(0), lane(1)] }
+        Digest(SipHasher13::new_with_keys(self.words[0], self.words[1]))
     }
 
     /// The digest of `bytes`.
@@ -40,20 +34,19 @@ impl DigestKey {
 
 /// A digest that is being computed.
 #[derive(Clone, Debug)]
-pub struct Digest {
-    lanes: [DefaultHasher; 2],
-}
+pub struct Digest(SipHasher13);
 
 impl Digest {
+    #[inline]
     pub fn update(&mut self, bytes: &[u8]) {
-        self.lanes.iter_mut().for_each(|lane| lane.write(bytes));
+        self.0.write(bytes);
     }
 
     /// The digest of all bytes so far.
     #[must_use]
+    #[inline]
     pub fn end(&self) -> u128 {
-        let [high, low] = &self.lanes;
-        u128::from(high.finish()) << 64 | u128::from(low.finish())
+        self.0.finish128().as_u128()
     }
 }
 

@@ -21,6 +21,8 @@ pub struct BatchRewriter {
     nth: usize,
     /// Remaining bytes of the current record, and whether it is kept.
     rest: (usize, bool),
+    /// A buffer for the first fields of a record.
+    front: Vec<u8>,
     base_timestamp: i64,
     horizon: bool,
     count: i32,
@@ -43,6 +45,7 @@ impl BatchRewriter {
             keep,
             nth: 0,
             rest: (0, false),
+            front: Vec::new(),
             base_timestamp: horizon.unwrap_or(meta.base_timestamp),
             horizon: horizon.is_some() || meta.delete_horizon_ms().is_some(),
             count: 0,
@@ -88,13 +91,16 @@ impl BatchRewriter {
             return Ok(());
         }
         let timestamp = self.meta.base_timestamp.wrapping_add(timestamp_delta);
-        let mut front = vec![attributes];
-        put_varint(&mut front, timestamp.wrapping_sub(self.base_timestamp));
-        put_varint(&mut front, offset_delta);
-        let mut length = Vec::new();
-        put_varint(&mut length, i64::try_from(front.len() + rest).map_err(|_| RecordError::Malformed)?);
-        self.out.write(&length);
-        self.out.write(&front);
+        let front = &mut self.front;
+        front.clear();
+        front.push(attributes);
+        put_varint(front, timestamp.wrapping_sub(self.base_timestamp));
+        put_varint(front, offset_delta);
+        // The length comes first, but depends on the other fields.
+        let fields = front.len();
+        put_varint(front, i64::try_from(fields + rest).map_err(|_| RecordError::Malformed)?);
+        front.rotate_left(fields);
+        self.out.write(front);
         self.count += 1;
         self.max_timestamp = self.max_timestamp.max(timestamp);
         Ok(())

@@ -160,7 +160,20 @@ impl<R: BufRead> RecordSource<R> {
     }
 
     /// Decodes a zigzag varint of at most 64 bits.
+    #[inline]
     pub(super) fn varint(&mut self, within: &mut usize) -> Result<i64, RecordError> {
+        // Nearly all have one or two bytes, and lie within the window.
+        let (value, bytes) = match *self.fill_buffer()? {
+            [only @ ..0x80, ..] => (i64::from(only), 1),
+            [low, high @ ..0x80, ..] => (i64::from(low & 0x7f) | i64::from(high) << 7, 2),
+            _ => return self.long_varint(within),
+        };
+        *within = within.checked_sub(bytes).ok_or(RecordError::Malformed)?;
+        self.consume(bytes)?;
+        Ok((value >> 1) ^ -(value & 1))
+    }
+
+    fn long_varint(&mut self, within: &mut usize) -> Result<i64, RecordError> {
         let mut value = 0u64;
         for shift in (0u32..64).step_by(7) {
             let byte = self.byte(within)?;

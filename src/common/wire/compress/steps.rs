@@ -56,16 +56,25 @@ impl StepDecompressor {
         }
         true
     }
-}
 
-impl BufRead for StepDecompressor {
-    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+    #[cold]
+    fn refill(&mut self) -> io::Result<()> {
         while self.at == self.end {
             match &mut self.outcome {
                 None => _ = self.prepare_step(),
                 Some(Ok(())) => break,
                 Some(Err(error)) => return Err(std::mem::replace(error, error.kind().into())),
             }
+        }
+        Ok(())
+    }
+}
+
+impl BufRead for StepDecompressor {
+    #[inline]
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.at == self.end {
+            self.refill()?;
         }
         Ok(&self.buffer[self.at..self.end])
     }

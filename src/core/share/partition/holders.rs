@@ -1,21 +1,20 @@
 //! The members that hold locks in a share partition.
 
 use super::unfinished::Unfinished;
-use ringlog_base::digest::DigestKey;
+use siphasher::sip::SipHasher13;
 
 /// At most this many members hold locks. The list is searched linearly.
 const MEMBERS_MAX: usize = 2048;
 
-/// The digest of a member's ID. It is the same on all brokers.
+/// The digest of a member's ID. It is the same on all brokers and in all releases, because a new leader inherits locks by it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberKey(pub u64);
 
 impl MemberKey {
     #[must_use]
     pub fn of(member_id: &str) -> Self {
-        MemberKey(
-            DigestKey::new([0x9e37_79b9_7f4a_7c15, 0xc2b2_ae3d_27d4_eb4f]).of(member_id.as_bytes()) as u64
-        )
+        let prefix = [0x9e37_79b9_7f4a_7c15_u64, 0xc2b2_ae3d_27d4_eb4f, 1].map(u64::to_le_bytes);
+        MemberKey(SipHasher13::new().hash(&[prefix.as_flattened(), member_id.as_bytes()].concat()))
     }
 }
 
@@ -53,5 +52,15 @@ impl Holders {
         self.holders.resize(self.holders.len().max(number + 1), holder);
         self.holders[number] = holder;
         u16::try_from(number).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_of_a_member_never_changes() {
+        assert_eq!(MemberKey::of("member-1"), MemberKey(0x155a_47d9_dd6a_ec83));
     }
 }
