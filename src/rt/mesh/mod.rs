@@ -84,6 +84,8 @@ struct Inner<M> {
     mailboxes: Arc<[Mailbox<M>]>,
     queue: Receiver<Batch<M>>,
     outboxes: RefCell<Vec<Vec<M>>>,
+    /// The shards whose outboxes have messages, so that an iteration costs no more with many shards.
+    addressed: RefCell<Vec<usize>>,
     inbox: RefCell<VecDeque<(usize, M)>>,
     received: AutoResetEvent,
     metrics: Arc<RuntimeMetrics>,
@@ -99,6 +101,7 @@ impl<M: Send + 'static> RtMesh<M> {
                 mailboxes: setup.mailboxes,
                 queue: setup.queue,
                 outboxes: RefCell::new(outboxes),
+                addressed: RefCell::default(),
                 inbox: RefCell::new(VecDeque::new()),
                 received: AutoResetEvent::default(),
                 metrics,
@@ -126,10 +129,8 @@ impl<M> Inner<M> {
 
     fn flush(&self) {
         let mut outboxes = self.outboxes.borrow_mut();
-        for (mailbox, outbox) in self.mailboxes.iter().zip(outboxes.iter_mut()) {
-            if outbox.is_empty() {
-                continue;
-            }
+        for to in self.addressed.borrow_mut().drain(..) {
+            let (mailbox, outbox) = (&self.mailboxes[to], &mut outboxes[to]);
             let capacity = outbox.len().min(64);
             let messages = std::mem::replace(outbox, Vec::with_capacity(capacity));
             mailbox.pending[self.index()].fetch_add(messages.len(), Ordering::Relaxed);
@@ -196,6 +197,9 @@ impl<M: Send + 'static> ringlog_io::Mesh<M> for RtMesh<M> {
             inner.inbox.borrow_mut().push_back((inner.index(), message));
             inner.received.set();
         } else {
+            if outbox.is_empty() {
+                inner.addressed.borrow_mut().push(usize::from(to.0));
+            }
             outbox.push(message);
         }
         Ok(())
