@@ -205,10 +205,8 @@ pub enum ToCoordinators {
         markers: Box<TxnMarkers>,
         codes: Vec<ErrorCode>,
     },
-    /// Topics were created, changed or deleted.
-    TopicsChanged {
-        deleted: Vec<Str>,
-    },
+    /// Topics or ACLs have changed.
+    TopicsChanged(Arc<MetadataChange>),
     GroupSettingsChanged,
     /// Run a background job that the group coordinator of a partition has requested.
     RunGroupJob(TopicPartition, Box<ringlog_group::GroupJob>),

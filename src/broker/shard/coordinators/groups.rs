@@ -24,13 +24,14 @@ use ringlog_replica::call::MarkOp;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
 use ringlog_shard_context::log_access::{Author, LogRecord};
-use ringlog_shard_context::message::{ShardMessage, ToCoordinators, ToPeers, ToRequests};
+use ringlog_shard_context::message::{MetadataChange, ShardMessage, ToCoordinators, ToPeers, ToRequests};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{CallingPart, answers};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::view::MetadataView;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use ringlog_wire::{DecodeError, Str};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,6 +65,8 @@ impl CoordinatorMachine for GroupCoordinator {
     type Op = GroupOp;
     type Reply = GroupReply;
     type Specific = TopicChange;
+    /// The table of topics, once a coordinator has needed it.
+    type Common = RefCell<Option<Topics>>;
     type Order = GroupJob;
     type Record = GroupRecord;
 
@@ -102,8 +105,8 @@ impl CoordinatorMachine for GroupCoordinator {
         }
     }
 
-    fn initial_event(node: &NodeContext) -> Option<TopicChange> {
-        Some(TopicChange::Updated(topics(node)))
+    fn initial_event(node: &NodeContext, known: &Self::Common) -> Option<TopicChange> {
+        Some(TopicChange::Updated(known.borrow_mut().get_or_insert_with(|| topics(node)).clone()))
     }
 
     fn loaded(&mut self, end: Offset, now: Now, effects: &mut Effects<Self>) {
@@ -240,9 +243,12 @@ fn streams_settings(node: &NodeContext) -> StreamsSettingsTable {
 
 /// The cluster's topics, with the number of partitions of each.
 fn topics(node: &NodeContext) -> Topics {
-    let count = |topic: &Topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let view = node.view().read();
-    Arc::new(view.topics().map(|topic| (topic.name.clone(), (topic.id, count(topic)))).collect())
+    Arc::new(view.topics().map(|topic| (topic.name.clone(), (topic.id, partition_count(topic)))).collect())
+}
+
+fn partition_count(topic: &Topic) -> i32 {
+    i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX)
 }
 
 impl CoordinatorHost<GroupCoordinator> {
@@ -317,14 +323,22 @@ impl CoordinatorHost<GroupCoordinator> {
     }
 
     /// Updates the topics of all coordinators. Committed offsets in deleted topics are removed.
-    pub(super) fn change_topics(&self, deleted: Vec<Str>, out: &mut Outbox) {
-        if self.keys().is_empty() {
-            return;
+    pub(super) fn change_topics(&self, change: &MetadataChange, out: &mut Outbox) {
+        let Some(known) = self.common().borrow().clone() else { return };
+        if !change.deleted_topics.is_empty() {
+            self.step_all(&TopicChange::Deleted(change.deleted_topics.clone()), out);
         }
-        if !deleted.is_empty() {
-            self.step_all(&TopicChange::Deleted(deleted), out);
+        // ACLs decide which topics the regular expressions of consumers match, and a new table has them matched again.
+        let (mut table, mut is_new) = ((*known).clone(), change.changes_acls);
+        for &id in change.scope.topics() {
+            let topic =
+                self.node().view().read().topic_by_id(id).map(|it| (it.name.clone(), partition_count(it)));
+            is_new |= table.set(id, topic);
         }
-        self.step_all(&TopicChange::Updated(topics(self.node())), out);
+        if is_new {
+            let topics = self.common().borrow_mut().insert(Arc::new(table)).clone();
+            self.step_all(&TopicChange::Updated(topics), out);
+        }
     }
 
     /// Handles transaction markers that were appended to coordinators' logs. The offsets that these transactions have

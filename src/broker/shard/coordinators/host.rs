@@ -34,6 +34,8 @@ pub(super) trait CoordinatorMachine: Replay + Sized + 'static {
     type Reply: 'static;
     /// Events that only this kind of coordinator has.
     type Specific;
+    /// What the coordinators of a shard have in common.
+    type Common: Default;
     type Order;
     type Record;
 
@@ -57,7 +59,7 @@ pub(super) trait CoordinatorMachine: Replay + Sized + 'static {
     }
 
     /// An event that the coordinator needs before its first request.
-    fn initial_event(_node: &NodeContext) -> Option<Self::Specific> {
+    fn initial_event(_node: &NodeContext, _common: &Self::Common) -> Option<Self::Specific> {
         None
     }
 
@@ -114,6 +116,7 @@ pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
     node: Rc<NodeContext>,
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
+    common: M::Common,
     timers_due: Notify,
     /// Limits the jobs that hold a compiled subscription regex.
     pattern_jobs: Rc<Semaphore>,
@@ -189,6 +192,7 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             node,
             log,
             state: RefCell::new(state),
+            common: M::Common::default(),
             timers_due: Notify::default(),
             pattern_jobs: Rc::new(Semaphore::new(PATTERN_JOBS_MAX)),
             load_turns: Rc::new(Semaphore::new(1)),
@@ -197,6 +201,10 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
 
     pub(super) fn node(&self) -> &Rc<NodeContext> {
         &self.node
+    }
+
+    pub(super) fn common(&self) -> &M::Common {
+        &self.common
     }
 
     /// Whether the topic exists, and all of its partitions that belong to this shard have a ready coordinator.
@@ -281,7 +289,7 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             machine.update_settings(&self.node, self.log.record_bytes_max(key));
             machine.loaded(end, now, effects);
             placed = self.perform(key, Author::Coordinator, &mut machine, effects);
-            if let Some(event) = M::initial_event(&self.node) {
+            if let Some(event) = M::initial_event(&self.node, &self.common) {
                 machine.step(now, Event::<M>::Specific(event), effects);
             }
             outcome.take(key, effects);

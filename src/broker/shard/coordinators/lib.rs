@@ -72,7 +72,7 @@ impl Coordinators {
             ToCoordinators::Stalled(partitions) => on_each_host!(self.stalled(&partitions, out)),
             ToCoordinators::MarkersAppended(markers) => self.groups.end_transactions(&markers),
             ToCoordinators::MarkersWritten { markers, codes } => self.txns.end_markers(*markers, codes, out),
-            ToCoordinators::TopicsChanged { deleted } => self.groups.change_topics(deleted, out),
+            ToCoordinators::TopicsChanged(change) => self.groups.change_topics(&change, out),
             ToCoordinators::RunGroupJob(partition, job) => {
                 self.node.world().spawn(self.groups.clone().run_job(partition, job));
             }

@@ -30,6 +30,7 @@ impl CoordinatorMachine for ShareCoordinator {
     type Op = PersistCall;
     type Reply = ShareReply;
     type Specific = Infallible;
+    type Common = ();
     type Order = Infallible;
     type Record = StateRecord;
 

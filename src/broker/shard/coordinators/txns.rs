@@ -30,6 +30,7 @@ impl CoordinatorMachine for TxnCoordinator {
     type Op = TxnOp;
     type Reply = TxnReply;
     type Specific = MarkerResult;
+    type Common = ();
     type Order = MarkerOrder;
     type Record = TxnRecord;
 

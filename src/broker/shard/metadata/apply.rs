@@ -69,7 +69,7 @@ impl Metadata {
     }
 
     /// Tells the parts of this shard what has changed for them.
-    fn announce(&self, change: &MetadataChange) {
+    fn announce(&self, change: &Arc<MetadataChange>) {
         let mut out = self.node.outbox();
         if !change.revocation.is_empty() {
             out.send_local(ToRequests::Revoke(Box::new(change.revocation.clone())));
@@ -78,8 +78,8 @@ impl Metadata {
             out.send_local(ToCoordinators::GroupSettingsChanged);
             out.send_local(ToShares::SettingsChanged);
         }
-        if let Some(deleted) = change.deleted_topics.clone() {
-            out.send_local(ToCoordinators::TopicsChanged { deleted });
+        if change.changes_acls || !change.scope.topics().is_empty() {
+            out.send_local(ToCoordinators::TopicsChanged(change.clone()));
         }
         self.node.lease().note_records(self.node.view().read().applied());
         self.node.route(out);

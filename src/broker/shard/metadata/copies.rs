@@ -107,8 +107,8 @@ impl Copies {
         (self.current, self.spare) = (Arc::new(state), None);
         if std::mem::replace(&mut self.is_installed, true) {
             let deleted = before.iter().filter(|(id, _)| !after.contains_key(id));
-            change.deleted_topics = Some(deleted.map(|(_, name)| name.clone()).collect());
-            change.changes_group_settings = true;
+            change.deleted_topics = deleted.map(|(_, name)| name.clone()).collect();
+            (change.changes_acls, change.changes_group_settings) = (true, true);
             let topics: SortedSet<TopicId> = before.into_keys().chain(after.into_keys()).collect();
             let (partitions, brokers) = Default::default();
             change.scope = ChangeScope::Changed { topics: topics.into_iter().collect(), partitions, brokers };
@@ -130,15 +130,14 @@ impl Copies {
 /// Applies records, and notes what they mean for the parts of a shard.
 fn apply(state: &mut ClusterState, records: &[MetadataRecord], node: NodeId) -> MetadataChange {
     let mut change = MetadataChange { tier_heads: new_heads(records), ..MetadataChange::default() };
-    let (mut topics, mut deleted, mut changes_acls) = (SortedSet::new(), Vec::new(), false);
-    let (mut partitions, mut brokers) = (SortedSet::new(), SortedSet::new());
+    let (mut topics, mut partitions, mut brokers) = (SortedSet::new(), SortedSet::new(), SortedSet::new());
     for record in records {
         match record {
             MetadataRecord::RemoveTopic { topic } => {
-                deleted.extend(state.topic_by_id(*topic).map(|topic| topic.name.clone()));
+                change.deleted_topics.extend(state.topic_by_id(*topic).map(|topic| topic.name.clone()));
             }
             MetadataRecord::GroupConfigs { .. } => change.changes_group_settings = true,
-            MetadataRecord::Acl { .. } | MetadataRecord::RemoveAcl { .. } => changes_acls = true,
+            MetadataRecord::Acl { .. } | MetadataRecord::RemoveAcl { .. } => change.changes_acls = true,
             _ => {}
         }
         state.add_revoked(record, &mut change.revocation);
@@ -153,8 +152,6 @@ fn apply(state: &mut ClusterState, records: &[MetadataRecord], node: NodeId) -> 
     if records.iter().any(MetadataRecord::changes_defaults) {
         topics.extend(state.topics().map(|topic| topic.id));
     }
-    // ACLs decide which topics the regular expressions of consumers match.
-    change.deleted_topics = (!topics.is_empty() || changes_acls).then_some(deleted);
     change.scope = ChangeScope::Changed { topics: topics.into_iter().collect(), partitions, brokers };
     change
 }

@@ -49,17 +49,15 @@ impl Matching {
                 self.current =
                     Pattern::compile(regex, TOPIC_PATTERN_BYTES_MAX).map(|it| (it, Bound::Unbounded))
             }
-            Some((pattern, last)) => {
-                match self.topics.range::<Str, _>((last.as_ref(), Bound::Unbounded)).next() {
-                    Some((name, _)) => {
-                        if !name.starts_with(INTERNAL) && pattern.matches(name) {
-                            self.found.insert(name.clone());
-                        }
-                        *last = Bound::Excluded(name.clone());
+            Some((pattern, last)) => match self.topics.next_name(last.clone()) {
+                Some(name) => {
+                    if !name.starts_with(INTERNAL) && pattern.matches(name) {
+                        self.found.insert(name.clone());
                     }
-                    None => self.current = None,
+                    *last = Bound::Excluded(name.clone());
                 }
-            }
+                None => self.current = None,
+            },
         }
         if self.current.is_none() {
             self.results.extend(self.left.pop().map(|regex| (regex, std::mem::take(&mut self.found))));

@@ -17,6 +17,7 @@ mod offsets;
 mod records;
 mod regexes;
 mod target_assignment;
+mod topics;
 
 use crate::reconcile::{MemberAssignment, OwnedPartitions};
 pub(super) use group::ConsumerGroup;
@@ -24,66 +25,16 @@ pub(super) use heartbeat::ConsumerHeartbeat;
 pub(super) use jobs::{Assigning, Matching};
 pub(super) use offsets::CONSUMERS_COMMIT_FROM;
 pub(super) use records::{ConsumerGroupRecord, decode_consumer_record};
-use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
+use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_wire::Str;
 use std::sync::Arc;
+use topics::SeenTopics;
+pub use topics::Topics;
 
 /// The names of a subscription, copied out of the request or record that has them.
 fn name_set(names: &[Str]) -> Arc<SortedSet<Str>> {
     Arc::new(names.iter().map(Str::detached).collect())
 }
-
-/// The cluster's topics as groups need them: ID and number of partitions by name, and names by ID.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TopicTable {
-    by_name: SortedMap<Str, (TopicId, i32)>,
-    names: SortedMap<TopicId, Str>,
-}
-
-/// One table is shared by all groups of a shard.
-pub type Topics = Arc<TopicTable>;
-
-impl std::ops::Deref for TopicTable {
-    type Target = SortedMap<Str, (TopicId, i32)>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.by_name
-    }
-}
-
-impl FromIterator<(Str, (TopicId, i32))> for TopicTable {
-    fn from_iter<T: IntoIterator<Item = (Str, (TopicId, i32))>>(topics: T) -> Self {
-        let by_name: SortedMap<Str, (TopicId, i32)> = topics.into_iter().collect();
-        let names = by_name.iter().map(|(name, (id, _))| (*id, name.clone())).collect();
-        TopicTable { by_name, names }
-    }
-}
-
-impl TopicTable {
-    pub(super) fn name(&self, id: TopicId) -> Option<&Str> {
-        self.names.get(&id)
-    }
-}
-
-/// The cluster's topics as the group last saw them. They aren't stored, so they are ignored when groups are compared
-/// for equality.
-#[derive(Clone, Debug, Default)]
-struct SeenTopics(Option<Topics>);
-
-impl SeenTopics {
-    /// Whether the group has already taken these topics into account.
-    fn is(&self, topics: &Topics) -> bool {
-        self.0.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, topics))
-    }
-}
-
-impl PartialEq for SeenTopics {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for SeenTopics {}
 
 /// Why a request is rejected: the error code and the error message.
 pub(super) type HeartbeatError = (ErrorCode, &'static str);

@@ -123,8 +123,8 @@ pub struct TxnMarkers {
 pub struct MetadataChange {
     pub scope: ChangeScope,
     pub revocation: Revocation,
-    /// The topics that are gone. `None` if no subscription can match other topics than before.
-    pub deleted_topics: Option<Vec<Str>>,
+    pub deleted_topics: Vec<Str>,
+    pub changes_acls: bool,
     pub changes_group_settings: bool,
     /// The partitions with new heads in the object store. `None` if more than the tier has changed.
     pub tier_heads: Option<Vec<TopicPartition>>,
@@ -148,9 +148,8 @@ impl MetadataChange {
         }
         self.revocation.users.extend(later.revocation.users.iter().cloned());
         self.revocation.tokens.extend(later.revocation.tokens.iter().cloned());
-        if let Some(deleted) = &later.deleted_topics {
-            self.deleted_topics.get_or_insert_default().extend_from_slice(deleted);
-        }
+        self.deleted_topics.extend_from_slice(&later.deleted_topics);
+        self.changes_acls |= later.changes_acls;
         self.changes_group_settings |= later.changes_group_settings;
         self.tier_heads = self.tier_heads.take().zip(later.tier_heads.as_ref()).map(|(mut heads, more)| {
             heads.extend(more);
@@ -173,6 +172,17 @@ pub enum ChangeScope {
         /// Brokers whose registration changed, which concerns the partitions that they have replicas of.
         brokers: SortedSet<NodeId>,
     },
+}
+
+impl ChangeScope {
+    /// The topics that were created, changed or deleted since the start.
+    #[must_use]
+    pub fn topics(&self) -> &[TopicId] {
+        match self {
+            ChangeScope::Start => &[],
+            ChangeScope::Changed { topics, .. } => topics,
+        }
+    }
 }
 
 /// The offset from which a replica continues to fetch.

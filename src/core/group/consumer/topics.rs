@@ -1,0 +1,105 @@
+//! The cluster's topics as groups need them.
+
+use immutable_chunkmap::map::Map;
+use ringlog_base::TopicId;
+use ringlog_wire::Str;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// A change copies one chunk of each map, with at most this many topics.
+const CHUNK: usize = 32;
+
+/// The ID and the number of partitions of each topic by its name, and the names by ID. Groups and their jobs keep the version
+/// that they have seen, so versions share all that is the same in them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicTable {
+    by_name: Map<Str, (TopicId, i32), CHUNK>,
+    names: Map<TopicId, Str, CHUNK>,
+}
+
+/// One table is shared by all groups of a shard.
+pub type Topics = Arc<TopicTable>;
+
+impl FromIterator<(Str, (TopicId, i32))> for TopicTable {
+    fn from_iter<T: IntoIterator<Item = (Str, (TopicId, i32))>>(topics: T) -> Self {
+        let by_name: Map<Str, (TopicId, i32), CHUNK> = topics.into_iter().collect();
+        let names = by_name.into_iter().map(|(name, (id, _))| (*id, name.clone())).collect();
+        TopicTable { by_name, names }
+    }
+}
+
+impl TopicTable {
+    /// Gives a topic its name and number of partitions, or removes it. Returns whether that has changed the table. If a name
+    /// passes from one topic to another, either may come first.
+    pub fn set(&mut self, id: TopicId, topic: Option<(Str, i32)>) -> bool {
+        let old_name = self.name(id).cloned();
+        let own = old_name.as_ref().and_then(|name| self.get(name)).filter(|(owner, _)| *owner == id);
+        if old_name.clone().zip(own.map(|(_, partitions)| *partitions)) == topic {
+            // The name may belong to another topic by now.
+            return topic.is_none() && self.names.remove_cow(&id).is_some();
+        }
+        if let Some(name) = old_name.filter(|_| own.is_some()) {
+            self.by_name.remove_cow(&name);
+        }
+        self.names.remove_cow(&id);
+        if let Some((name, partitions)) = topic {
+            self.names.insert_cow(id, name.clone());
+            self.by_name.insert_cow(name, (id, partitions));
+        }
+        true
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&(TopicId, i32)> {
+        self.by_name.get(name)
+    }
+
+    pub(crate) fn name(&self, id: TopicId) -> Option<&Str> {
+        self.names.get(&id)
+    }
+
+    /// The first name from a bound on.
+    pub(super) fn next_name(&self, from: Bound<Str>) -> Option<&Str> {
+        self.by_name.range::<Str, _>((from, Bound::Unbounded)).next().map(|(name, _)| name)
+    }
+}
+
+/// The cluster's topics as the group last saw them. They aren't stored, so they are ignored when groups are compared
+/// for equality.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SeenTopics(pub(super) Option<Topics>);
+
+impl SeenTopics {
+    /// Whether the group has already taken these topics into account.
+    pub(super) fn is(&self, topics: &Topics) -> bool {
+        self.0.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, topics))
+    }
+}
+
+impl PartialEq for SeenTopics {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for SeenTopics {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_passes_to_a_new_topic_in_either_order_and_old_versions_stay_as_they_are() {
+        let [old, new] = [1, 2].map(|byte| TopicId([byte; 16]));
+        let table_of = |id, partitions| TopicTable::from_iter([("t".into(), (id, partitions))]);
+        let (before, changes) = (table_of(old, 3), [(old, None), (new, Some(("t".into(), 5)))]);
+        for order in [[0, 1], [1, 0]] {
+            let mut table = before.clone();
+            for (id, topic) in order.map(|nth| changes[nth].clone()) {
+                assert!(table.set(id, topic.clone()));
+                assert!(!table.set(id, topic), "the same again is no change");
+            }
+            assert_eq!(table, table_of(new, 5));
+        }
+        assert_eq!(before, table_of(old, 3));
+    }
+}
