@@ -163,7 +163,7 @@ fn only_a_tiered_log_deletes_records_from_the_future() {
         machine.exec.sleep(PATIENCE).await;
         for (is_tiered, ms, start) in [(false, 1_000, 0), (true, 60_000, 0), (true, 1_000, 1)] {
             storage.configure(key(0), LogConf { retention_ms: Some(ms), is_tiered, ..CONF });
-            storage.request_retention();
+            storage.request_retention(key(0));
             machine.exec.sleep(MOMENT).await;
             assert_eq!(machine.look(key(0), |log| log.start), start);
         }
@@ -181,7 +181,7 @@ fn old_records_that_are_copied_at_once_expire_by_their_own_times() {
             machine.append_batch(key(0), 0, batch);
         }
         machine.exec.sleep(Duration::from_millis(10_500)).await;
-        storage.request_retention();
+        storage.request_retention(key(0));
         machine.exec.sleep(MOMENT).await;
         assert_eq!(machine.look(key(0), |log| log.start), 10);
     });

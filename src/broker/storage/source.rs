@@ -200,7 +200,7 @@ pub(crate) struct SegmentSource {
     last_piece: RefCell<Option<(Extent, Bytes)>>,
     /// The file isn't this segment's, so all its bytes count as lost.
     ignores_file: bool,
-    journal_reads: Cell<u32>,
+    disk_reads: Cell<u32>,
 }
 
 impl SegmentSource {
@@ -210,13 +210,13 @@ impl SegmentSource {
             files,
             last_piece: RefCell::new(None),
             ignores_file: false,
-            journal_reads: Cell::new(0),
+            disk_reads: Cell::new(0),
         }
     }
 
-    /// Returns the number of reads from the journal since the last call.
-    pub(crate) fn take_journal_reads(&self) -> u32 {
-        self.journal_reads.take()
+    /// Returns the number of reads from the disk since the last call.
+    pub(crate) fn take_disk_reads(&self) -> u32 {
+        self.disk_reads.take()
     }
 
     pub(crate) fn journal(&self) -> &Rc<Journal> {
@@ -389,7 +389,7 @@ impl SegmentSource {
         let extents: Vec<Extent> = entries.iter().filter_map(|entry| entry.extent).collect();
         let known = known.filter(|(extent, _)| extents.first() == Some(extent)).map(|(_, bytes)| Some(bytes));
         let (pieces, reads) = self.journal.read_pieces(&extents[usize::from(known.is_some())..]).await?;
-        self.journal_reads.update(|sum| sum.saturating_add(reads));
+        self.disk_reads.update(|sum| sum.saturating_add(reads));
         let (mut covered, mut filled) = (from, Filled { reads, damaged_at: None });
         for ((entry, extent), mut piece) in entries.iter().zip(extents).zip(known.into_iter().chain(pieces)) {
             let (start, end) = (entry.position.max(from), entry.end().min(to));
@@ -418,13 +418,18 @@ impl SegmentSource {
     async fn fill_from_file(&self, from: u64, out: &mut [u8]) -> Result<(), IoError> {
         for (into, position) in out.chunks_mut(READ_BYTES_MAX).zip((from..).step_by(READ_BYTES_MAX)) {
             let found = match self.file().await? {
-                Some(file) => file.read(position, into.len()).await?,
+                Some(file) => self.read_file(&file, position, into.len()).await?,
                 None => Bytes::new(),
             };
             into[..found.len()].copy_from_slice(&found);
             into[found.len()..].fill(0);
         }
         Ok(())
+    }
+
+    async fn read_file(&self, file: &File, position: u64, len: usize) -> Result<Bytes, IoError> {
+        self.disk_reads.update(|sum| sum.saturating_add(1));
+        file.read(position, len).await
     }
 
     async fn read_bytes(&self, position: u64, len: usize) -> Result<Bytes, IoError> {
@@ -437,7 +442,8 @@ impl SegmentSource {
         if len <= READ_BYTES_MAX
             && !self.files.layout.borrow().spans().iter().any(is_journaled)
             && let Some(file) = self.file().await?
-            && let Some(bytes) = Some(file.read(position, len).await?).filter(|bytes| bytes.len() == len)
+            && let Some(bytes) =
+                Some(self.read_file(&file, position, len).await?).filter(|bytes| bytes.len() == len)
         {
             return Ok(bytes);
         }

@@ -9,13 +9,18 @@
 //! | sorting that can wait | what commits and readers leave (`spare`) | none |
 //! | sorting of compacted logs | the same | a sixteenth of the bytes |
 //! | sorting that frees space or erases records | half of the time | a third of the time |
-//! | compaction | half of the time | a tenth of the time |
-//! | scrubbing | a twentieth of the time | a hundredth of the time |
+//! | compaction | what commits and readers leave, or what its producers make necessary | a tenth of the time, or what is necessary |
+//! | repair | what commits and readers leave | a third of the time |
+//! | scrubbing | a quarter of what they leave, in a twentieth of the time | a sixteenth of the bytes, in a hundredth of the time |
+//!
+//! On an idle disk, compaction and repair make no pause, and only its share of the time limits the scrubber.
 
+mod limit;
 mod spare;
 #[cfg(test)]
 mod tests;
 
+use limit::CommitLimit;
 use ringlog_base::Order;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use spare::SpareTime;
@@ -49,9 +54,6 @@ const BUSY_PERCENT: u64 = 50;
 /// Stalls of this share of the time, in percent, are a sign of a limit on operations.
 const THROTTLED_PERCENT: u64 = 10;
 
-/// Commits are never limited to fewer than this many per second.
-const COMMITS_PER_SECOND_MIN: u64 = 400;
-
 /// Sorting takes a saturated shard so little time that it goes on, if commits write less than this each second.
 const CHEAP_BYTES_PER_SECOND: u64 = 100_000_000;
 
@@ -75,6 +77,12 @@ const STREAM_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// Commits make room for at most this many earlier operations of background work.
 const OWED_OPERATIONS_MAX: u32 = 128;
+
+/// Gathering ends while the disk still has work for this long. It isn't worth less than the second time, and never takes
+/// more than the third.
+const GATHERING_RESERVE: Duration = Duration::from_millis(10);
+const GATHERING_MIN: Duration = Duration::from_millis(3);
+const GATHERING_MAX: Duration = Duration::from_millis(40);
 
 /// The totals of one shard's commits since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +131,29 @@ pub enum Background {
     /// Sorting that frees space or erases records.
     Reclaiming,
     Compaction,
+    Repair,
     Scrubbing,
+}
+
+/// A step of work that rewrites a segment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Step {
+    pub read: usize,
+    /// The reads from the disk. There are none if the cache had the bytes.
+    pub reads: u32,
+    pub written: usize,
+}
+
+impl Step {
+    #[must_use]
+    pub fn disk_bytes(self) -> usize {
+        self.written + if self.reads > 0 { self.read } else { 0 }
+    }
+
+    #[must_use]
+    pub fn operations(self) -> u32 {
+        self.reads + u32::from(self.written > 0)
+    }
 }
 
 /// The commits of all shards in one window.
@@ -173,6 +203,10 @@ pub struct DiskScheduler {
     load: DiskLoad,
     /// A stream of small requests keeps the core busy, but leaves the disk time.
     has_slow_loop: bool,
+    /// The commits wait for the disk, and not for the processor.
+    is_disk_full: bool,
+    /// The largest backlog in this window, and in the last.
+    backlog_peaks: [usize; 2],
     limit: CommitLimit,
     next_commit: Duration,
     owed_operations: u32,
@@ -187,7 +221,7 @@ impl DiskScheduler {
         let expected = self.flush_time.unwrap_or(ASSUMED_FLUSH) + transfer_time(bytes, self.speed());
         let has_stalled = took > STALL_MIN.max(expected * STALL_FACTOR);
         self.own.commits += 1;
-        self.own.limit = self.limit.per_second.unwrap_or(0);
+        self.own.limit = self.limit.per_second().unwrap_or(0);
         self.own.bytes += bytes as u64;
         self.own.busy_us += own_time * bytes.min(LARGE_BYTES_MIN) as u64 / LARGE_BYTES_MIN as u64;
         self.own.stalled_us += if has_stalled { own_time } else { 0 };
@@ -251,7 +285,7 @@ impl DiskScheduler {
             .find(|(now, before)| now.commits > before.commits)
             .is_none_or(|(first, _)| *first == self.own);
         self.limit.update(&window);
-        window.limit = if is_first { self.limit.per_second } else { window.limit };
+        window.limit = if is_first { self.limit.per_second() } else { window.limit };
         (self.at_window_start, self.last) = (shards, window);
         // The fastest commits give the best estimates, because the others have also waited in queues.
         (self.flush_time, self.bytes_per_second) =
@@ -267,6 +301,8 @@ impl DiskScheduler {
         let are_large = window.bytes_per_second >= window.commits_per_second * LARGE_BYTES_MIN as u64;
         let is_disk_full = is_busy && (is_heavy || are_large);
         self.spare.update(&window, is_disk_full || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
+        self.is_disk_full = is_disk_full && cpu_percent < SLOW_LOOP_PERCENT;
+        self.backlog_peaks = [0, self.backlog_peaks[0]];
         self.has_slow_loop = cpu_percent >= SLOW_LOOP_PERCENT
             && window.bytes_per_second >= STREAM_BYTES_PER_SECOND
             && !is_heavy;
@@ -397,88 +433,57 @@ impl DiskScheduler {
     ) -> Duration {
         let took = now - began;
         self.note_operations(operations);
-        let factor = match (work, self.load == DiskLoad::Busy) {
-            (Background::Spare, _) => {
-                self.own.spare_bytes += bytes as u64;
-                // Beside a stream of commits a step mostly waits in queues, so its time says nothing about its share.
-                let pause = if self.is_streaming() { Duration::ZERO } else { took };
-                return self.spare.spend(bytes, operations, began).saturating_sub(now).max(pause);
+        let is_idle = self.last.shards == 0 && self.last.read_bytes_per_second == 0;
+        let is_busy = self.load == DiskLoad::Busy;
+        let for_time = match work {
+            Background::Spare => return self.spend_spare(bytes, operations, began, now),
+            Background::Compaction | Background::Repair if is_idle && self.last_end <= self.window_start => {
+                return Duration::ZERO;
             }
-            (Background::Reclaiming | Background::Compaction, false) => 1,
-            (Background::Reclaiming, true) => 2,
-            (Background::Compaction, true) => 9,
-            (Background::Scrubbing, false) => 19,
-            (Background::Scrubbing, true) => 99,
+            Background::Compaction | Background::Repair if !is_busy || self.spare.exists() => {
+                return self.spend_spare(bytes, operations, began, now);
+            }
+            Background::Reclaiming | Background::Repair => took * if is_busy { 2 } else { 1 },
+            Background::Compaction => took * 9,
+            Background::Scrubbing if is_idle => took * 19,
+            Background::Scrubbing => {
+                // On a volume that rations its bytes, a read takes little time until the ration is used up.
+                let at_rate =
+                    transfer_time(bytes, self.spare.scrubbed_bytes_per_second()) * self.last.shards.max(1);
+                (took * if is_busy { 99 } else { 19 }).max(at_rate)
+            }
         };
         // Background work gets half of the tenth that a limit leaves free. A commit is a write and a flush.
-        (took * factor).max(self.commit_interval() * 10 * operations)
+        for_time.max(self.commit_interval() * 10 * operations)
     }
-}
 
-/// Learns how many commits the disk allows in a second.
-///
-/// A disk that rations its operations completes them at once until the ration is used up, and then stalls. The rate of
-/// commits is then the same in each window. Slightly fewer and larger commits avoid the stalls. Stalls with another
-/// cause don't end that way, and the limit is dropped.
-#[derive(Debug, Default)]
-struct CommitLimit {
-    per_second: Option<u64>,
-    /// The rate in the previous window, if that had stalls.
-    stalled_rate: Option<u64>,
-    /// Consecutive windows with stalls in spite of the limit.
-    failures: u32,
-    /// The number of windows until the limit may be set or raised, and that number after the next stall.
-    rest: u32,
-    next_rest: u32,
-    /// The next raise, in percent. It doubles as long as no commit stalls.
-    raise_percent: u64,
-}
+    fn spend_spare(&mut self, bytes: usize, operations: u32, began: Duration, now: Duration) -> Duration {
+        self.own.spare_bytes += bytes as u64;
+        // Beside a stream of commits a step mostly waits in queues, so its time says nothing about its share.
+        let pause = if self.is_streaming() { Duration::ZERO } else { now - began };
+        self.spare.spend(bytes, operations, began).saturating_sub(now).max(pause)
+    }
 
-impl CommitLimit {
-    const FAILURES_MAX: u32 = 3;
-    const REST_WINDOWS_MIN: u32 = 4;
-    const REST_WINDOWS_MAX: u32 = 120;
+    /// Records the bytes that wait for this shard's commits.
+    pub fn note_backlog(&mut self, bytes: usize) {
+        self.backlog_peaks[0] = self.backlog_peaks[0].max(bytes);
+    }
 
-    fn update(&mut self, window: &Window) {
-        let rate = window.commits_per_second + window.yielded_per_second;
-        // Large commits stall because of their bytes, and fewer of them wouldn't help.
-        let are_small = window.bytes_per_second <= rate * SMALL_BYTES_MAX as u64 * 2;
-        let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && are_small;
-        let before = std::mem::replace(&mut self.stalled_rate, has_stalled.then_some(rate));
-        self.rest = self.rest.saturating_sub(1);
-        match self.per_second {
-            None => {
-                let steady = before.filter(|before| before.abs_diff(rate) <= rate / 4);
-                if let Some(before) =
-                    steady.filter(|_| has_stalled && rate >= COMMITS_PER_SECOND_MIN && self.rest == 0)
-                {
-                    (self.failures, self.next_rest) = (0, Self::REST_WINDOWS_MIN);
-                    self.lower_to(rate.midpoint(before));
-                }
-            }
-            Some(limit) if rate < limit / 2 => (self.per_second, self.rest) = (None, 0),
-            Some(_) if has_stalled && self.failures == Self::FAILURES_MAX => {
-                (self.per_second, self.rest) = (None, Self::REST_WINDOWS_MAX / 4);
-            }
-            Some(limit) if has_stalled => {
-                self.failures += 1;
-                self.lower_to(rate.min(limit));
-            }
-            Some(limit) => {
-                self.failures = 0;
-                if self.rest == 0 {
-                    self.per_second = Some(limit + limit * self.raise_percent / 100);
-                    self.raise_percent = (self.raise_percent * 2).min(50);
-                }
-            }
+    /// For how long small batches may wait, so that those of each partition are written side by side. That costs no
+    /// throughput only while a slow disk is the limit. `backlog` has the bytes that wait for it now.
+    #[must_use]
+    #[inline]
+    pub fn gathering_time(&self, backlog: usize) -> Option<Duration> {
+        if !self.is_disk_full {
+            return None;
         }
-    }
-
-    /// Sets the limit a tenth below a rate at which commits have stalled.
-    fn lower_to(&mut self, rate: u64) {
-        self.per_second = Some((rate * 9 / 10).max(COMMITS_PER_SECOND_MIN));
-        (self.rest, self.raise_percent) = (self.next_rest, 2);
-        self.next_rest = (self.next_rest * 2).min(Self::REST_WINDOWS_MAX);
+        let time_for = |bytes| transfer_time(bytes, self.last.bytes_per_second.max(1)) * self.last.shards;
+        let time = match self.last.stalled_percent >= THROTTLED_PERCENT {
+            // A volume with a ration writes in bursts, and makes up for the time in which it was idle.
+            true => time_for(self.backlog_peaks[1]) / 4,
+            false => time_for(backlog).saturating_sub(GATHERING_RESERVE),
+        };
+        (time >= GATHERING_MIN).then(|| time.min(GATHERING_MAX))
     }
 }
 

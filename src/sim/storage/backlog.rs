@@ -206,7 +206,7 @@ fn records_of_different_lifetimes_get_different_files_and_are_written_once() {
         for round in 0..200 {
             machine.append(key(0), 20_000);
             machine.append_durably(key(2), 20_000).await;
-            machine.storage(key(2)).request_retention();
+            machine.storage(key(2)).request_retention(key(2));
             machine.exec.sleep(MOMENT / 2).await;
             if round == 50 {
                 sorted_at_first = machine.metrics().journal_sorted_bytes_total.get();
@@ -249,7 +249,7 @@ fn files_are_used_again_and_their_old_entries_stay_void() {
         let append = async |batches| {
             for _ in 0..batches {
                 machine.append_to_all(4).await;
-                machine.storage(key(0)).request_retention();
+                keys().into_iter().for_each(|key| machine.storage(key).request_retention(key));
             }
         };
         append(60).await;
@@ -270,7 +270,7 @@ fn records_that_expire_first_are_never_sorted() {
         storage.configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
         for _ in 0..40 {
             machine.append_durably(key(0), 30_000).await;
-            storage.request_retention();
+            storage.request_retention(key(0));
             machine.exec.sleep(MOMENT).await;
         }
         assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), 0);

@@ -366,7 +366,7 @@ impl Machine {
     pub(super) fn delete_records(&self, key: TopicPartition, start: Offset) {
         self.change(key, |log| log.start = start);
         self.storage(key).set_log_start(key, start);
-        self.storage(key).request_retention();
+        self.storage(key).request_retention(key);
     }
 
     /// Closes a log, and waits until its files may be removed.

@@ -49,6 +49,54 @@ fn periodic_work_beside_a_busy_log_does_not_grow_with_the_quiet_logs() {
 }
 
 #[test]
+fn new_settings_for_one_log_visit_no_other() {
+    Machine::run(1, async |machine| {
+        machine.start().await;
+        for key in (3..400).map(key) {
+            machine.create(key).await;
+        }
+        machine.append_durably(key(0), 100).await;
+        let storage = machine.storage(key(0));
+        let before = storage.log_visits();
+        for ms in (0..100).rev() {
+            storage.configure(key(0), LogConf { retention_ms: Some(ms), ..CONF });
+            machine.exec.sleep(Duration::from_micros(20)).await;
+        }
+        assert!(storage.log_visits() - before < 400 * 20, "only periodic work visits all logs");
+        assert_eq!(machine.look(key(0), |log| log.start), machine.look(key(0), |log| log.end));
+    });
+}
+
+#[test]
+fn compaction_keeps_up_with_its_producer_although_no_time_is_spare() {
+    const SEGMENT_BYTES: u64 = 2 << 20;
+    Machine::run(7, async |machine| {
+        {
+            let mut conf = machine.conf.borrow_mut();
+            (conf.journal_bytes, conf.cleaner_backoff) = (64 << 20, Duration::from_millis(5));
+        }
+        machine.start().await;
+        machine.exec.saturate();
+        machine.exec.sleep(PATIENCE).await;
+        let policy = CompactionPolicy {
+            min_dirty_millionths: 500_000,
+            min_lag_ms: 0,
+            max_lag_ms: i64::MAX,
+            delete_retention_ms: 0,
+        };
+        let storage = machine.storage(key(0));
+        storage.configure(key(0), LogConf { segment_bytes: SEGMENT_BYTES, compaction: Some(policy), ..CONF });
+        for _ in 0..300 {
+            let batch = BatchBuilder::new(Codec::None, 1).record(1, Some(b"key"), Some(&vec![0; 100_000]));
+            machine.append_batch(key(0), 0, batch);
+            machine.exec.sleep(Duration::from_millis(4)).await;
+            let bytes = storage.reader(key(0)).unwrap().size_bytes();
+            assert!(bytes < 3 * SEGMENT_BYTES, "{bytes} bytes");
+        }
+    });
+}
+
+#[test]
 fn the_batches_of_a_quiet_log_outlast_its_neighbours_and_a_power_cut() {
     Machine::run(2, async |machine| {
         machine.conf.borrow_mut().sorts_for_reads = false;

@@ -93,7 +93,7 @@ pub fn follow_head(replicas: &Replicas, partition: &mut Partition, pending: &mut
         .has_deletable(local.retention_time_ms(node.clock(), node.agreed_now()), partition.deletable_end());
     drop(local);
     if is_due {
-        replicas.storage().of(partition.key()).request_retention();
+        replicas.storage().of(key).request_retention(key);
     }
 }
 

@@ -108,7 +108,7 @@ impl Deletions {
             let Some(mut partition) = replicas.get_mut(key) else { break };
             let found_end = end.min(partition.tier().head().map_or(0, |it| it.end()));
             partition.tier_mut().found_end = found_end;
-            replicas.storage().of(key).request_retention();
+            replicas.storage().of(key).request_retention(key);
         }
         Ok(())
     }

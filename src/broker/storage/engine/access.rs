@@ -147,6 +147,9 @@ pub struct StorageMemory {
     pub compaction_bytes: usize,
 }
 
+/// Gathered batches are appended in one step, which takes a few milliseconds at this size.
+const GATHERED_BYTES_MAX: usize = 8 << 20;
+
 /// With several directories, a shard's backlogs may together exceed their limits by half, and at least by this much.
 const OVERDRAFT_BYTES_MIN: usize = 32 << 20;
 
@@ -220,6 +223,17 @@ impl LogStorage {
         self.engine.journal.unwritten.room(conf.append_bytes / usize::from(conf.shards))
     }
 
+    /// For how long small batches may wait for others of their partitions, and how many bytes may do so. `None` unless the
+    /// disk is behind anyway.
+    #[must_use]
+    #[inline]
+    pub fn gathering(&self) -> Option<(Duration, usize)> {
+        let (conf, unwritten) = (&self.engine.conf, &self.engine.journal.unwritten);
+        let time =
+            self.engine.disk.gathering_time(unwritten.bytes()).filter(|_| !unwritten.is_short_of_space())?;
+        Some((time, (conf.append_bytes / usize::from(conf.shards) / 2).min(GATHERED_BYTES_MAX)))
+    }
+
     #[must_use]
     pub fn append_room(&self) -> AppendRoom {
         Self::common_room(std::slice::from_ref(self))
@@ -254,11 +268,13 @@ impl LogStorage {
 
     /// Changes the settings of a log. Retention and compaction apply them at once.
     pub fn configure(&self, key: TopicPartition, conf: LogConf) {
-        if let Some(mut log) = self.engine.logs.get_mut(key) {
-            log.set_conf(conf);
+        let Some(mut log) = self.engine.logs.get_mut(key) else { return };
+        log.set_conf(conf);
+        // The compactor looks at all active logs.
+        if log.compaction_due_ms(self.engine.now().wall_ms) == Some(0) {
+            self.engine.signals.compaction_due.notify();
         }
-        self.request_retention();
-        self.engine.signals.compaction_due.notify();
+        self.request_retention(key);
     }
 
     /// Moves the log start offset up. The next checkpoint makes it durable, and retention deletes the segments below it.
@@ -290,7 +306,7 @@ impl LogStorage {
     /// the next interval, as in Apache Kafka.
     pub fn free_deleted_segments(&self, key: TopicPartition) {
         if self.engine.logs.with(key, |log| log.has_deleted_segment()) == Some(true) {
-            self.request_retention();
+            self.request_retention(key);
         }
     }
 
@@ -317,8 +333,9 @@ impl LogStorage {
         self.engine.logs.visits()
     }
 
-    /// Makes retention run now instead of at its next interval.
-    pub fn request_retention(&self) {
+    /// Applies retention to a log now instead of at the next interval.
+    pub fn request_retention(&self, key: TopicPartition) {
+        self.engine.retention_due.extend([key]);
         self.engine.signals.retention_due.notify();
     }
 }

@@ -49,7 +49,7 @@ impl DueLogs {
     }
 
     /// Takes the log that follows the previously taken log.
-    fn pop(&self) -> Option<TopicPartition> {
+    pub(super) fn pop(&self) -> Option<TopicPartition> {
         let mut due = self.due.borrow_mut();
         let after = self.last.get().and_then(|last| due.range((Excluded(last), Unbounded)).next());
         self.last.set(after.or(due.first()).copied());

@@ -119,7 +119,7 @@ impl Committer {
             return Err(None);
         };
         self.waiting_since[lane].set(None);
-        engine.disk.begin_commit(now);
+        engine.disk.begin_commit(now, engine.journal.unwritten.bytes());
         let mut ends = self.ends.take();
         {
             let lanes = lanes.all();

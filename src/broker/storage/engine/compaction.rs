@@ -1,9 +1,10 @@
-//! Log compaction in the background: one log at a time, the dirtiest first, at a limited rate.
+//! Log compaction in the background: one log at a time, the dirtiest first.
 //!
 //! `ringlog_log::compact` decides which segments are compacted and which records stay. This module reads and writes the
 //! segments, in small steps. A run may end early, because of a crash or because the partition is deleted. That does no
 //! harm: the segments that were replaced are valid, and the next run starts again at the same dirty point.
 
+use super::compaction_pace::CompactionPace;
 use super::owner::StorageEvent;
 use super::shared::Engine;
 use crate::StorageError;
@@ -21,15 +22,13 @@ use ringlog_log::compact::{
     OffsetMapBuilder, needs_new_segment,
 };
 use ringlog_log::plan::Queue;
-use ringlog_log::scheduler::Background;
+use ringlog_log::scheduler::Step;
 use ringlog_wire::batch::{
     BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, window_bytes, without_records,
 };
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Shorter throttling pauses are accumulated until they reach this length.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// How long a run waits for the checkpoint that it needs.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A run is short if the rate allows one reading of its segments in this time, and if they have at most this size.
@@ -59,10 +58,7 @@ struct CompactionRun {
     plan: CompactionPlan,
     policy: CompactionPolicy,
     digest: DigestKey,
-    /// The throttling delay that has accumulated and wasn't slept yet.
-    pause: Duration,
-    /// When the current step began.
-    step_began: Duration,
+    pace: CompactionPace,
     /// The memory for the current batch.
     memory: WorkMemory,
 }
@@ -175,8 +171,7 @@ impl Compactor {
             plan,
             policy,
             digest: DigestKey::new([self.engine.world.random(), self.engine.world.random()]),
-            pause: Duration::ZERO,
-            step_began: begun,
+            pace: CompactionPace::new(&self.engine, &plan),
             memory: WorkMemory::new(&self.engine.conf.work_memory),
         };
         self.engine.share().compactions.set(1);
@@ -296,7 +291,7 @@ impl CompactionRun {
                     }
                 }
                 drop(batch);
-                self.end_batch(reader.take_bytes_read(), 0).await?;
+                self.end_batch(reader.take_step()).await?;
             }
         }
         Ok(builder.finish())
@@ -317,14 +312,13 @@ impl CompactionRun {
     async fn reserve(&mut self, bytes: usize) {
         if !self.memory.try_resize(bytes) {
             resize_work_memory(&self.engine.world, &mut self.memory, bytes).await;
-            // Waiting is no work that a pause has to make up for.
-            self.step_began = self.engine.world.mono();
+            self.pace.begin_step();
         }
     }
 
-    async fn end_batch(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
+    async fn end_batch(&mut self, step: Step) -> Result<(), CompactionError> {
         self.memory.release();
-        self.throttle(read, written).await
+        self.end_step(step).await
     }
 
     /// Calls `each` for the records of a batch. The inner error means that the records can't be decoded.
@@ -337,7 +331,7 @@ impl CompactionRun {
         loop {
             match walk.step(&mut each) {
                 Ok(true) => return Ok(Ok(())),
-                Ok(false) => self.throttle(0, 0).await?,
+                Ok(false) => self.end_step(Step::default()).await?,
                 Err(_) => return Ok(Err(())),
             }
         }
@@ -397,7 +391,7 @@ impl CompactionRun {
             let written =
                 if left.is_empty() { 0 } else { writer.put(&left).await.map_err(CompactionError::Write)? };
             drop(left);
-            self.end_batch(reader.take_bytes_read(), written).await?;
+            self.end_batch(Step { written, ..reader.take_step() }).await?;
         }
         Ok(changed)
     }
@@ -426,7 +420,7 @@ impl CompactionRun {
         loop {
             match rewrite.step() {
                 Ok(Some(new)) => return Ok(Some(new.into())),
-                Ok(None) => self.throttle(0, 0).await?,
+                Ok(None) => self.end_step(Step::default()).await?,
                 Err(_) => return Ok(None),
             }
         }
@@ -454,32 +448,14 @@ impl CompactionRun {
         Ok(())
     }
 
-    /// Counts bytes that were read and written, and pauses in proportion to the work since the last call. Compaction then
-    /// takes at most half of the shard's time, and stays below its rate. Other tasks run at every call.
+    /// Lets other tasks run, and pauses if the disk is needed for other work.
     ///
     /// # Errors
     /// The run has to stop.
-    async fn throttle(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
-        let world = self.engine.world.clone();
-        self.engine.metrics.count_compaction_bytes(read, written);
-        let bytes = (read + written) as u64;
-        // Only the shards that are compacting divide the rate. A fixed part would let one busy log grow without a bound.
-        let shards = self.engine.log_dir().sum(|it| it.compactions.get());
-        let own_rate = self.engine.conf.cleaner_bytes_per_second / shards.max(1);
-        let at_rate = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / own_rate.max(1));
-        self.pause += at_rate.max(self.engine.pause_after(
-            Background::Compaction,
-            0,
-            u32::from(bytes > 0),
-            self.step_began,
-        ));
+    async fn end_step(&mut self, step: Step) -> Result<(), CompactionError> {
+        self.engine.metrics.count_compaction_bytes(step.read, step.written);
         // A pause within a large batch would hold up the tasks that wait for its memory.
-        if self.pause >= PAUSE_MIN && !self.memory.has_turn() {
-            world.sleep(std::mem::take(&mut self.pause)).await;
-        } else {
-            world.yield_now().await;
-        }
-        self.step_began = world.mono();
+        self.pace.end_step(step, !self.memory.has_turn()).await;
         if self.must_stop() { Err(CompactionError::Stopped) } else { Ok(()) }
     }
 

@@ -151,8 +151,15 @@ impl DiskState {
         self.scheduler.borrow_mut().note_operations(operations);
     }
 
-    pub(super) fn begin_commit(&self, now: Duration) {
-        self.scheduler.borrow_mut().begin_commit(now);
+    pub(super) fn begin_commit(&self, now: Duration, backlog: usize) {
+        let mut scheduler = self.scheduler.borrow_mut();
+        scheduler.begin_commit(now);
+        scheduler.note_backlog(backlog);
+    }
+
+    #[inline]
+    pub(super) fn gathering_time(&self, backlog: usize) -> Option<Duration> {
+        self.scheduler.borrow().gathering_time(backlog)
     }
 }
 

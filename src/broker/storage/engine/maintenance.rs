@@ -17,6 +17,9 @@ const TICK: Duration = Duration::from_secs(1);
 const TURNS_MIN: usize = 16;
 const PIECES_PER_TURN: u64 = 64;
 
+/// After this many bytes for compacted logs, the compactor looks for work without waiting for its interval.
+const DIRTIED_BYTES_MIN: u64 = 1 << 20;
+
 /// The periodic tasks.
 pub(super) struct Maintenance {
     pub(super) engine: Rc<Engine>,
@@ -25,12 +28,17 @@ pub(super) struct Maintenance {
 impl Maintenance {
     /// Watches the disk space, and makes old checkpoints due, until the shard ends.
     pub(super) async fn tick_task(self) {
-        let mut pieces = 0;
+        let (mut pieces, mut dirtied) = (0, 0);
         loop {
             self.engine.update_disk_space().await;
             self.engine.world.next_period(TICK).await;
             let before = std::mem::replace(&mut pieces, self.engine.journal.unwritten.pieces());
             self.tick_journal(TURNS_MIN + ((pieces - before) / PIECES_PER_TURN) as usize).await;
+            // A busy compacted log closes its segments faster than the compactor would look for them.
+            if self.engine.journal.unwritten.dirtied_bytes() >= dirtied + DIRTIED_BYTES_MIN {
+                dirtied = self.engine.journal.unwritten.dirtied_bytes();
+                self.engine.signals.compaction_due.notify();
+            }
             self.engine.request_overdue_checkpoints(self.engine.now().mono_ms);
         }
     }
@@ -52,10 +60,16 @@ impl Maintenance {
 
     /// Deletes segments that exceed the retention limits or lie below the log start offset, until the shard ends.
     pub(super) async fn retention_task(self) {
-        let interval = self.engine.conf.retention_check_interval;
+        let (engine, interval) = (&self.engine, self.engine.conf.retention_check_interval);
+        let mut next_check = engine.world.mono() + interval;
         loop {
-            or(self.engine.world.sleep(interval), self.engine.signals.retention_due.notified()).await;
-            self.engine.apply_all_retention().await;
+            let pause = next_check.saturating_sub(engine.world.mono());
+            or(engine.world.sleep(pause), engine.signals.retention_due.notified()).await;
+            if engine.world.mono() >= next_check {
+                engine.apply_all_retention().await;
+                next_check = engine.world.mono() + interval;
+            }
+            engine.apply_retention_to(&mut std::iter::from_fn(|| engine.retention_due.pop())).await;
         }
     }
 }
@@ -70,6 +84,10 @@ impl Engine {
     pub(super) async fn apply_all_retention(&self) {
         let mut keys = self.logs.active_keys();
         keys.extend(self.logs.quiet().due(Queue::Retention, self.now().wall_ms));
+        self.apply_retention_to(&mut keys.into_iter()).await;
+    }
+
+    async fn apply_retention_to(&self, keys: &mut dyn Iterator<Item = TopicPartition>) {
         let slice = TimeSlice::begin(&self.world);
         for key in keys {
             self.apply_retention(key);

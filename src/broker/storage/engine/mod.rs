@@ -11,7 +11,7 @@
 //! | `sorter`, `closed` | copy batches from the journal to the segment files, for open logs and for others |
 //! | `disk` | the shares of the disk |
 //! | `shortage` | what happens when space runs out |
-//! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
+//! | `checkpoints`, `maintenance`, `compaction`, `compaction_pace`, `truncation` | the other work on files |
 //! | `scrubber`, `repair`, `reindex`, `missing` | find and repair damage, and wait for missing or unreadable files |
 //! | `hang`, `moves` | with several directories: a disk that hangs, and this engine's steps in a move |
 //! | `erasure` | erases deleted records at once, on request |
@@ -22,6 +22,7 @@ mod closed;
 mod closed_logs;
 mod commit;
 mod compaction;
+mod compaction_pace;
 mod deadlines;
 mod disk;
 mod erasure;

@@ -20,7 +20,8 @@ use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::{IoError, LocalBoxFuture};
 use ringlog_log::producers::ProducerStates;
-use std::cell::RefCell;
+use ringlog_log::scheduler::{Background, Step, WINDOW};
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
@@ -201,7 +202,8 @@ pub(super) async fn repair_task(engine: Rc<Engine>, copies: Rc<dyn RepairSource>
             continue;
         }
         repairs.due.borrow_mut().remove(&key);
-        let Err(error) = (Repair { engine: &engine, copies: &*copies, key }).run().await else { continue };
+        let repair = Repair { engine: &engine, copies: &*copies, key, step_began: world.mono().into() };
+        let Err(error) = repair.run().await else { continue };
         let pause = (PAUSE_MIN * (1 << failed.min(8))).min(PAUSE_MAX);
         repairs.due.borrow_mut().insert(key, (world.mono() + pause, failed + 1));
         repairs.watch(key);
@@ -222,6 +224,7 @@ struct Repair<'a> {
     engine: &'a Engine,
     copies: &'a dyn RepairSource,
     key: TopicPartition,
+    step_began: Cell<Duration>,
 }
 
 impl Repair<'_> {
@@ -354,6 +357,17 @@ impl BatchSource for Repair<'_> {
 
     fn producers(&self) -> Option<ProducerStates> {
         self.engine.with_contents(self.key, |it| it.producers().clone())
+    }
+
+    async fn pause_after(&self, step: Step) {
+        let (engine, world) = (self.engine, &self.engine.world);
+        // Nobody can use a log that isn't open, so its repair is urgent.
+        if engine.logs.get(self.key).is_some() {
+            let began = self.step_began.get();
+            let pause = engine.pause_after(Background::Repair, step.disk_bytes(), step.operations(), began);
+            world.sleep(pause.min(WINDOW)).await;
+        }
+        self.step_began.set(world.mono());
     }
 
     fn is_stopped(&self) -> bool {

@@ -13,6 +13,8 @@ pub(crate) struct Unwritten {
     pieces_max: Cell<Option<u64>>,
     /// The bytes that may still be appended while sorting needs the rest of the disk.
     bytes_left: Cell<Option<u64>>,
+    /// The bytes that were appended to compacted logs in this run.
+    dirtied_bytes: Cell<u64>,
 }
 
 impl Unwritten {
@@ -22,6 +24,14 @@ impl Unwritten {
 
     pub(crate) fn pieces(&self) -> u64 {
         self.pieces.get()
+    }
+
+    pub(crate) fn dirtied_bytes(&self) -> u64 {
+        self.dirtied_bytes.get()
+    }
+
+    pub(crate) fn add_dirtied(&self, len: usize) {
+        self.dirtied_bytes.update(|bytes| bytes + len as u64);
     }
 
     pub(super) fn add_piece(&self, len: usize) {
@@ -49,6 +59,11 @@ impl Unwritten {
         self.bytes() >= bytes_max
             || self.waits_for_space()
             || self.pieces_max.get().is_some_and(|max| self.pieces() >= max)
+    }
+
+    /// Whether the disk is so full that appends may soon have to wait or to fail.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.bytes_left.get().is_some() || self.lacks_room() || self.is_stuck()
     }
 
     pub(crate) fn waits_for_space(&self) -> bool {

@@ -132,6 +132,9 @@ impl PartitionLog {
         layout.note_batch(placed, position);
         self.writer.last_entry = segment.slot.map(|(address, _)| address);
         self.writer.appended_bytes += batch.len() as u64;
+        if self.conf.compaction.is_some() {
+            self.journal.unwritten.add_dirtied(batch.len());
+        }
         batch.len()
     }
 

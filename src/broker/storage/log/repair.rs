@@ -23,6 +23,7 @@ use ringlog_log::damage::{is_placeholder, loss_file_name};
 use ringlog_log::lost_markers::{MarkerSearch, Markers, has_transactions};
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::scan::Scan;
+use ringlog_log::scheduler::Step;
 use ringlog_log::segment::{SegmentHeader, SegmentName, UNFINISHED_FILE_NAME};
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
@@ -156,6 +157,9 @@ pub(crate) trait BatchSource {
 
     /// The producers of the open log, as of its end.
     fn producers(&self) -> Option<ProducerStates>;
+
+    /// Leaves the disk to clients for a while.
+    fn pause_after(&self, step: Step) -> impl Future<Output = ()>;
 
     /// Whether the repair has to end.
     fn is_stopped(&self) -> bool;

@@ -12,6 +12,7 @@ use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_log::damage::{is_dense, placeholder};
 use ringlog_log::lost_markers::Markers;
 use ringlog_log::scan::Scan;
+use ringlog_log::scheduler::Step;
 use ringlog_wire::batch::{BatchMeta, patch_offsets};
 use std::ops::Range;
 use std::rc::Rc;
@@ -117,7 +118,12 @@ impl<'a, S: BatchSource> Rewrite<'a, S> {
 
     async fn put(&mut self, batch: &[u8]) -> Result<(), RepairError> {
         let written = self.writer.put(batch).await?;
-        if written > 0 && self.source.is_stopped() { Err(RepairError::Stopped) } else { Ok(()) }
+        if written == 0 {
+            return Ok(());
+        }
+        let (read, reads) = (self.scanner.take_bytes_read(), self.old.take_disk_reads());
+        self.source.pause_after(Step { read, reads, written }).await;
+        if self.source.is_stopped() { Err(RepairError::Stopped) } else { Ok(()) }
     }
 
     /// Writes the other replicas' batches for a damaged range, and moves the scanner past that range.

@@ -78,9 +78,7 @@ impl SegmentCheck {
             memory.release();
             let read = scanner.take_bytes_read();
             // A pause for the time of failed reads would only delay the report of the damage.
-            if read > 0
-                && !scanner.has_met_unreadable()
-                && !pace(read, source.take_journal_reads().max(1)).await
+            if read > 0 && !scanner.has_met_unreadable() && !pace(read, source.take_disk_reads().max(1)).await
             {
                 break;
             }

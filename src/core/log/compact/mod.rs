@@ -13,6 +13,7 @@
 //! - The retention time of a tombstone starts with the first run that meets it. Every reader that is less than
 //!   `delete.retention.ms` behind therefore sees it.
 
+mod arrears;
 mod filter;
 mod keys;
 mod offset_map;
@@ -21,6 +22,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+pub use arrears::Arrears;
 pub use filter::{BatchDecision, BatchFilter, FilteredBatch, LastProducerBatch};
 pub use keys::KeyMap;
 pub use offset_map::{BatchAction, OffsetMap, OffsetMapBuilder};

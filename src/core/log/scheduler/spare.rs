@@ -118,6 +118,11 @@ impl SpareTime {
         left.max(self.ceiling / STEADY_SHARE)
     }
 
+    /// The scrubber takes a quarter of the spare time, and goes on at any load.
+    pub(super) fn scrubbed_bytes_per_second(&self) -> u64 {
+        (self.bytes_per_second() / 4).max(self.ceiling / STEADY_SHARE)
+    }
+
     /// Records a step that began at `began`, and returns the earliest time for the next step.
     pub(super) fn spend(&mut self, bytes: usize, operations: u32, began: Duration) -> Duration {
         let rate = self.bytes_per_second();

@@ -253,3 +253,45 @@ fn optional_work_leaves_a_slow_volume_although_it_delays_every_commit() {
         assert!(delayed < now / 10, "commits of {bytes} bytes: {delayed:?} of {now:?}");
     }
 }
+
+/// A scheduler after a second in which one shard has committed.
+fn after_commits(megabytes: u64, busy_percent: u64, stalled_percent: u64) -> DiskScheduler {
+    let mut scheduler = DiskScheduler::default();
+    let (busy_us, stalled_us) = (busy_percent * 10_000, stalled_percent * 10_000);
+    let totals = CommitTotals {
+        commits: megabytes,
+        bytes: megabytes * 1_000_000,
+        busy_us,
+        stalled_us,
+        ..scheduler.own
+    };
+    scheduler.note_backlog(5_000_000);
+    scheduler.end_window(Duration::from_secs(1), vec![totals], 10);
+    scheduler
+}
+
+#[test]
+fn compaction_repair_and_scrubbing_take_what_the_commits_leave() {
+    let (began, took) = (Duration::from_secs(1), Duration::from_millis(1));
+    let millis = |megabytes, busy_percent| {
+        [Background::Compaction, Background::Repair, Background::Scrubbing].map(|work| {
+            let mut scheduler = after_commits(megabytes, busy_percent, 0);
+            scheduler.pause_after(work, 9_000_000, 1, began, began + took).as_millis()
+        })
+    };
+    assert_eq!(millis(0, 0), [0, 0, 19]);
+    assert_eq!(millis(40, 10), [79, 79, 400], "90 MB/s are spare, because the need is smoothed");
+    assert_eq!(millis(120, 100), [9, 2, 1309]);
+}
+
+#[test]
+fn batches_are_gathered_only_while_that_leaves_a_slow_disk_busy() {
+    let millis = |(megabytes, busy_percent, stalled_percent), backlog| {
+        after_commits(megabytes, busy_percent, stalled_percent)
+            .gathering_time(backlog)
+            .map(|it| it.as_millis())
+    };
+    let (steady, rationed, fast, half_used) = ((125, 100, 0), (125, 80, 70), (2000, 100, 0), (60, 40, 0));
+    assert_eq!([1_000_000, 5_000_000, 50_000_000].map(|it| millis(steady, it)), [None, Some(30), Some(40)]);
+    assert_eq!([rationed, fast, half_used].map(|it| millis(it, 5_000_000)), [Some(10), None, None]);
+}

@@ -36,7 +36,7 @@ impl PartitionLog {
     }
 
     /// No run is due before this time, and the dirty share stays as it is now, unless the log changes.
-    pub(super) fn compaction_due_ms(&self, now_ms: i64) -> Option<i64> {
+    pub(crate) fn compaction_due_ms(&self, now_ms: i64) -> Option<i64> {
         let (plan, policy) = self.compaction_plan(Offset::MAX, now_ms)?;
         if plan.is_due(&policy) {
             return Some(0);

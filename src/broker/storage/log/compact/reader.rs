@@ -6,10 +6,13 @@ use crate::log::PartitionLog;
 use crate::log::reader::SegmentReader;
 use crate::log::scanner::SegmentScanner;
 use crate::log::segment::Segment;
+use crate::source::SegmentSource;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_log::scheduler::Step;
 use ringlog_wire::batch::BatchMeta;
+use std::rc::Rc;
 
 /// A segment as it was when the compaction run began.
 pub(crate) struct CompactionSource {
@@ -19,12 +22,19 @@ pub(crate) struct CompactionSource {
     pub next: Offset,
     pub(super) created_ms: i64,
     reader: SegmentReader,
+    source: Rc<SegmentSource>,
 }
 
 impl CompactionSource {
     pub(super) fn of(segment: &Segment, log: &PartitionLog) -> Self {
-        let reader = SegmentReader::of(segment, log);
-        CompactionSource { base: segment.base, next: segment.next, created_ms: segment.created_ms, reader }
+        let (reader, source) = (SegmentReader::of(segment, log), Rc::new(segment.source(&log.journal)));
+        CompactionSource {
+            base: segment.base,
+            next: segment.next,
+            created_ms: segment.created_ms,
+            reader,
+            source,
+        }
     }
 
     /// Total size of the batches.
@@ -38,18 +48,17 @@ impl CompactionSource {
     /// # Errors
     /// The file can't be opened.
     pub(crate) async fn read(&self) -> Result<CompactionReader<'_>, StorageError> {
-        let reader = &self.reader;
-        let (source, start) = (reader.open().await?.clone(), (self.base, SEGMENT_HEADER_BYTES as u64));
-        Ok(CompactionReader {
-            reader,
-            scanner: SegmentScanner::new(source, start, reader.end(), reader.expected()),
-        })
+        let (reader, source, start) = (&self.reader, &self.source, (self.base, SEGMENT_HEADER_BYTES as u64));
+        reader.open().await?;
+        let scanner = SegmentScanner::new(source.clone(), start, reader.end(), reader.expected());
+        Ok(CompactionReader { reader, source, scanner })
     }
 }
 
 /// Reads one segment from start to end.
 pub(crate) struct CompactionReader<'a> {
     reader: &'a SegmentReader,
+    source: &'a SegmentSource,
     scanner: SegmentScanner,
 }
 
@@ -73,9 +82,9 @@ impl CompactionReader<'_> {
         self.scanner.next().await?.map(Some).map_err(|_| self.reader.corrupt(self.scanner.place().1))
     }
 
-    /// Returns the number of bytes read from the file since the last call.
-    pub(crate) fn take_bytes_read(&mut self) -> usize {
-        self.scanner.take_bytes_read()
+    /// Returns what was read since the last call.
+    pub(crate) fn take_step(&mut self) -> Step {
+        Step { read: self.scanner.take_bytes_read(), reads: self.source.take_disk_reads(), written: 0 }
     }
 
     /// Builds the error for the last returned batch, whose CRC is valid but whose records can't be decoded.

@@ -1,0 +1,63 @@
+//! The pauses of a compaction run. It takes what the disk has to spare, and more if its producers would otherwise outrun it.
+
+use super::shared::Engine;
+use futures_lite::future::or;
+use ringlog_log::compact::{Arrears, CompactionPlan};
+use ringlog_log::scheduler::{Background, Step, WINDOW};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Shorter pauses are added up until they reach this length.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+
+pub(super) struct CompactionPace {
+    engine: Rc<Engine>,
+    arrears: Arrears,
+    /// The pauses that are due for `log.cleaner.io.max.bytes.per.second`, and for the other users of the disk.
+    for_limit: Duration,
+    for_others: Duration,
+    step_began: Duration,
+}
+
+impl CompactionPace {
+    pub(super) fn new(engine: &Rc<Engine>, plan: &CompactionPlan) -> Self {
+        CompactionPace {
+            engine: engine.clone(),
+            arrears: Arrears::new(plan, engine.journal.unwritten.dirtied_bytes()),
+            for_limit: Duration::ZERO,
+            for_others: Duration::ZERO,
+            step_began: engine.world.mono(),
+        }
+    }
+
+    /// Call this after a wait, which is no work that a pause has to make up for.
+    pub(super) fn begin_step(&mut self) {
+        self.step_began = self.engine.world.mono();
+    }
+
+    /// Lets other tasks run, and makes the pauses that are due if it may.
+    pub(super) async fn end_step(&mut self, step: Step, may_pause: bool) {
+        let (engine, world, arrears) = (&self.engine, &self.engine.world, &mut self.arrears);
+        // Only the shards that are compacting divide the rate. A fixed part would let one busy log grow without a bound.
+        let shards = engine.log_dir().sum(|it| it.compactions.get());
+        let own_rate = (engine.conf.cleaner_bytes_per_second / shards.max(1)).max(1);
+        let bytes = (step.read + step.written) as u64;
+        self.for_limit += Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / own_rate);
+        self.for_others +=
+            engine.pause_after(Background::Compaction, step.disk_bytes(), step.operations(), self.step_began);
+        arrears.note_read(step.read);
+        let mut is_behind = || arrears.is_behind(engine.journal.unwritten.dirtied_bytes());
+        if is_behind() {
+            self.for_others = Duration::ZERO;
+        }
+        if may_pause && self.for_limit.max(self.for_others) >= PAUSE_MIN {
+            let for_limit = std::mem::take(&mut self.for_limit);
+            let rest = std::mem::take(&mut self.for_others).saturating_sub(for_limit).min(WINDOW);
+            world.sleep(for_limit).await;
+            or(engine.signals.flushed.until(is_behind), world.sleep(rest)).await;
+        } else {
+            world.yield_now().await;
+        }
+        self.begin_step();
+    }
+}
