@@ -223,7 +223,7 @@ impl Shard {
     pub async fn close(&self, timeout: Duration) -> bool {
         let Parts { node, requests, partitions, coordinators, interbroker, .. } = &*self.0;
         node.set_stage(ShardStage::Draining);
-        partitions.storage().begin_stop();
+        partitions.begin_stop();
         coordinators.close();
         let until = node.world().mono() + timeout;
         while node.world().mono() < until

@@ -1,19 +1,21 @@
 //! Handles calls to the partitions of this shard.
 
 use super::full::HeldShards;
+use super::gathered::Gathered;
 use super::offsets::{self, Lookups, Query, delete_records};
 use super::paused::PausedProducers;
 use super::produce::{self, Appends, ProducedBatch};
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo, TopicPartition};
-use ringlog_replica::call::{LogLocation, PartitionOp, PartitionReply};
+use ringlog_replica::call::{LogLocation, PartitionCall, PartitionOp, PartitionReply};
 use ringlog_replica::{AnsweredBy, AppendOrigin};
 use ringlog_shard_context::message::Calls;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
 use ringlog_shard_replicas::remote::RemoteLog;
-use ringlog_shard_replicas::{Needs, Partition, Replicas};
+use ringlog_shard_replicas::{Needs, Partition, Replicas, Table};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 pub(super) struct PartitionCalls {
     replicas: Rc<Replicas>,
@@ -21,6 +23,7 @@ pub(super) struct PartitionCalls {
     lookups: Rc<Lookups>,
     paused: Rc<PausedProducers>,
     held: Rc<HeldShards>,
+    gathered: RefCell<Gathered>,
     /// Calls that arrived before their partitions were opened.
     early: RefCell<Vec<Calls<PartitionOp>>>,
 }
@@ -38,26 +41,28 @@ fn needs_of(op: &PartitionOp) -> Needs {
 }
 
 impl PartitionCalls {
-    pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<dyn RemoteLog>) -> Self {
+    pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
         let (lookups, paused) = (Lookups::new(replicas, remote), PausedProducers::new(replicas));
         let held = HeldShards::new(replicas.node(), replicas.storage().append_room());
-        PartitionCalls {
+        Rc::new(PartitionCalls {
             replicas: replicas.clone(),
             appends,
             lookups,
             paused,
             held,
+            gathered: RefCell::default(),
             early: RefCell::default(),
-        }
+        })
     }
 
     /// Handles calls, or defers them. If the calling shard knows a partition that isn't open here yet, the call waits
     /// until it is open. Rejecting the first batch of a new partition and accepting the next would break the producer's
     /// sequence.
-    pub(super) fn handle(&self, Calls { from, seen, calls }: Calls<PartitionOp>, out: &mut Outbox) {
+    pub(super) fn handle(self: &Rc<Self>, Calls { from, seen, calls }: Calls<PartitionOp>, out: &mut Outbox) {
         let (node, mut early) = (self.replicas.node(), Vec::new());
         let (now_ms, behind) = (node.world().wall_ms(), seen > node.view().replicas_applied());
         self.paused.check(from, &calls, out);
+        let was_gathering = self.gathered.borrow().due_at().is_some();
         self.replicas.change(out, |table, pending| {
             for (index, call) in calls {
                 // Calls that already wait for the partition go first, even if it has been opened meanwhile.
@@ -69,27 +74,70 @@ impl PartitionCalls {
                     early.push((index, call));
                     continue;
                 }
-                let (to, Call { partition: key, op }) = (from.call(index), call);
-                let (partition, failed) = (table.find(node, key, needs_of(&op)), failure(&op));
-                let outcome = match (partition, op) {
-                    (Ok(partition), op) => self.handle_call(partition, to, op, now_ms, pending),
-                    (Err(error), PartitionOp::Locate { move_to: None }) => {
-                        Ok(Some(self.locate_closed(key, error)))
-                    }
-                    (Err(error), _) => Err(error),
-                };
-                pending.settle(to, outcome, failed);
+                let (to, key) = (from.call(index), call.partition);
+                let call = self.gathered.borrow_mut().offer(to, call, || self.gathering(key));
+                if let Some(call) = call {
+                    self.perform(table, to, call, now_ms, pending);
+                }
             }
             self.replicas.storage().commit();
         });
         if !early.is_empty() {
             self.early.borrow_mut().push(Calls { from, seen, calls: early });
         }
+        let due_at = self.gathered.borrow().due_at();
+        match due_at {
+            Some(at) if at <= node.world().mono() => self.perform_gathered(out),
+            Some(at) if !was_gathering => node.world().spawn(self.clone().gathering_task(at)),
+            _ => {}
+        }
         self.held.check(from.shard, out);
     }
 
+    #[inline]
+    fn gathering(&self, key: TopicPartition) -> Option<(Duration, usize)> {
+        let ((time, bytes), node) = (self.replicas.storage().of(key).gathering()?, self.replicas.node());
+        // No append may follow the last flush.
+        (!node.is_draining()).then(|| (node.world().mono() + time, bytes))
+    }
+
+    async fn gathering_task(self: Rc<Self>, until: Duration) {
+        let node = self.replicas.node();
+        node.world().sleep(until.saturating_sub(node.world().mono())).await;
+        // The calls may have filled their room early, and others may be waiting by now.
+        if self.gathered.borrow().due_at() == Some(until) {
+            node.with_outbox(|out| self.perform_gathered(out));
+        }
+    }
+
+    pub(super) fn perform_gathered(&self, out: &mut Outbox) {
+        let (calls, now_ms) = (self.gathered.borrow_mut().take(), self.replicas.node().world().wall_ms());
+        self.replicas.change(out, |table, pending| {
+            calls.for_each(|(to, call)| self.perform(table, to, call, now_ms, pending));
+            self.replicas.storage().commit();
+        });
+    }
+
+    fn perform(
+        &self,
+        table: &mut Table,
+        to: ReplyTo,
+        call: PartitionCall,
+        now_ms: i64,
+        pending: &mut PendingEffects,
+    ) {
+        let Call { partition: key, op } = call;
+        let (partition, failed) = (table.find(self.replicas.node(), key, needs_of(&op)), failure(&op));
+        let outcome = match (partition, op) {
+            (Ok(partition), op) => self.handle_call(partition, to, op, now_ms, pending),
+            (Err(error), PartitionOp::Locate { move_to: None }) => Ok(Some(self.locate_closed(key, error))),
+            (Err(error), _) => Err(error),
+        };
+        pending.settle(to, outcome, failed);
+    }
+
     /// Handles calls that arrived before their partitions were opened.
-    pub(super) fn handle_early_calls(&self, out: &mut Outbox) {
+    pub(super) fn handle_early_calls(self: &Rc<Self>, out: &mut Outbox) {
         self.early.take().into_iter().for_each(|calls| self.handle(calls, out));
     }
 

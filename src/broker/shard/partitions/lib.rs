@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `reader` | finds batches in the cache, on the disk or in the object store, for all who read |
+//! | `gathered` | orders small batches by partition while the disk is behind |
 //! | `paused` | holds back the producers of a disk without room |
 //! | `full` | holds back the shards without partitions while the backlog is full |
 //! | `disk_reads` | limits the memory of consumers' reads from the disk |
@@ -34,6 +35,7 @@ mod damage;
 mod disk_reads;
 mod disk_work;
 mod full;
+mod gathered;
 mod handover;
 mod incomplete;
 mod mirror_log;
@@ -90,7 +92,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub struct Partitions {
     node: Rc<NodeContext>,
     replicas: Rc<Replicas>,
-    calls: PartitionCalls,
+    calls: Rc<PartitionCalls>,
     appends: Rc<Appends>,
     copied_producers: Rc<CopiedProducers>,
     reader: Rc<Reader>,
@@ -138,6 +140,12 @@ impl Partitions {
         self.node.world().spawn(self.clone().tick_task());
         self.node.world().spawn(self.replicas.clone().lease_task());
         self.node.world().spawn(self.shortage.clone().leave_task());
+    }
+
+    /// Prepares for the shutdown. Call this when the node has begun to drain.
+    pub fn begin_stop(&self) {
+        self.storage().begin_stop();
+        self.node.with_outbox(|out| self.calls.perform_gathered(out));
     }
 
     /// The storage engines that hold the logs.
