@@ -1,10 +1,11 @@
 //! The files of the audit log, in the folder `audit` of a data directory.
 //!
 //! A stream's files are named `STREAM-TIME.jsonl`, with the time of their first line in ms. The file `open` has the lines of
-//! the changes that have begun and not ended.
+//! the changes that have begun and not ended, followed by zeros.
 
 use ringlog_audit::{Page, Stream};
 use ringlog_base::SortedMap;
+use ringlog_base::limits::BLOCK_BYTES;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -122,8 +123,13 @@ impl AuditFiles {
             Some(file) => file,
             None => open_in(&self.folders[0], OPEN_FILE, OpenOptions::new().write(true))?,
         };
-        file.write_all_at(text.as_bytes(), 0)?;
-        file.set_len(text.len() as u64)?;
+        // A flush is much faster if the file keeps its size and its blocks.
+        let mut bytes = text.as_bytes().to_vec();
+        bytes.resize((text.len() + 1).next_multiple_of(BLOCK_BYTES), 0);
+        file.write_all_at(&bytes, 0)?;
+        if file.metadata()?.len() > bytes.len() as u64 {
+            file.set_len(bytes.len() as u64)?;
+        }
         flushes.then(|| file.sync_data()).transpose()?;
         self.open = Some(file);
         Ok(())
@@ -187,6 +193,7 @@ mod tests {
         let mut files = AuditFiles::new(&dir, 64_000);
         files.append(Stream::Changes, &["change\n".to_owned()], 1).unwrap();
         files.append(Stream::Refusals, &vec![format!("{:99}\n", "refusal"); 1000], 1).unwrap();
+        files.set_open(&"ended\n".repeat(1000), true).unwrap();
         files.set_open("open\nhalf", true).unwrap();
         files.newest.get_mut(&Stream::Changes).unwrap().0.write_all(b"torn").unwrap();
 
