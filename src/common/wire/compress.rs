@@ -6,6 +6,7 @@ mod snappy;
 mod steps;
 
 use super::batch::Codec;
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use ringlog_base::job::{Interrupt, NEVER};
 use ringlog_base::limits::{
     DECOMPRESS_MEMORY_MAX, DECOMPRESSED_BYTES_MAX, FRAME_BYTES_MAX, ZSTD_WINDOW_LOG_MAX,
@@ -153,7 +154,7 @@ fn decoder<'a>(
         }
         Codec::Snappy => Box::new(SnappyBlocks::new(bytes, limits.window_bytes_max, interrupt)),
         Codec::Lz4 if !lz4_has_end(bytes.as_ref()) => return Err(CompressError::Damaged),
-        Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(Cursor::new(bytes))),
+        Codec::Lz4 => Box::new(FrameDecoder::new(Cursor::new(bytes))),
         Codec::Zstd => {
             zstd(zstd_window_bytes(bytes.as_ref()), limits, pieces(bytes, ZSTD_PIECE_BYTES, interrupt))?
         }
@@ -279,7 +280,7 @@ impl<R: Read> Read for LimitedReader<R> {
 
 #[must_use]
 pub fn compress(codec: Codec, bytes: &[u8]) -> Vec<u8> {
-    let mut compressor = Compressor::new(codec);
+    let mut compressor = Compressor::with_level(codec, None, Some(bytes.len()));
     compressor.write(bytes);
     compressor.finish()
 }
@@ -290,8 +291,8 @@ pub struct Compressor(Encoder);
 enum Encoder {
     None(Vec<u8>),
     Gzip(flate2::write::GzEncoder<Vec<u8>>),
-    Snappy { out: Vec<u8>, block: Vec<u8> },
-    Lz4(Box<lz4_flex::frame::FrameEncoder<Vec<u8>>>),
+    Snappy(Box<SnappyEncoder>),
+    Lz4(Box<FrameEncoder<Vec<u8>>>),
     Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
 }
 
@@ -301,45 +302,42 @@ impl Compressor {
     /// Starts with the codec's default level.
     #[must_use]
     pub fn new(codec: Codec) -> Self {
-        Self::with_level(codec, None)
+        Self::with_level(codec, None, None)
     }
 
-    /// Starts with a level of gzip (1 to 9) or zstd (-131,072 to 22). The other codecs have no levels.
+    /// Starts with a level of gzip (1 to 9) or zstd (-131,072 to 22). The other codecs have no levels. If the caller
+    /// knows how many bytes it will write, zstd prepares no larger window and tables than these need.
     ///
     /// # Panics
     /// Never: an encoder that writes to memory doesn't fail, and zstd accepts every number as a level.
     #[must_use]
-    pub fn with_level(codec: Codec, level: Option<i32>) -> Self {
+    pub fn with_level(codec: Codec, level: Option<i32>, plain_bytes: Option<usize>) -> Self {
         let gzip = level.and_then(|level| u32::try_from(level).ok()).filter(|level| *level <= 9);
         let gzip = gzip.map_or_else(flate2::Compression::default, flate2::Compression::new);
         Compressor(match codec {
             Codec::None => Encoder::None(Vec::new()),
             Codec::Gzip => Encoder::Gzip(flate2::write::GzEncoder::new(Vec::new(), gzip)),
-            Codec::Snappy => Encoder::Snappy { out: XERIAL.to_vec(), block: Vec::new() },
-            Codec::Lz4 => Encoder::Lz4(Box::new(lz4_flex::frame::FrameEncoder::new(Vec::new()))),
-            Codec::Zstd => Encoder::Zstd(zstd_encoder(level.unwrap_or(0)).expect("zstd accepts every level")),
+            Codec::Snappy => Encoder::Snappy(Box::new(SnappyEncoder::new())),
+            Codec::Lz4 => {
+                // As in Kafka's clients. Each reader allocates a whole block, however small the batch is.
+                let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+                Encoder::Lz4(Box::new(FrameEncoder::with_frame_info(frame, Vec::new())))
+            }
+            Codec::Zstd => Encoder::Zstd(
+                zstd_encoder(level.unwrap_or(0), plain_bytes).expect("zstd accepts every level"),
+            ),
         })
     }
 
     /// Compresses the next bytes.
     ///
     /// # Panics
-    /// Never: an encoder that writes to memory doesn't fail.
+    /// These are more bytes than `with_level` was told.
     pub fn write(&mut self, bytes: &[u8]) {
         match &mut self.0 {
             Encoder::None(out) => out.extend_from_slice(bytes),
             Encoder::Gzip(encoder) => encoder.write_all(bytes).expect(MEMORY),
-            Encoder::Snappy { out, block } => {
-                let mut rest = bytes;
-                while !rest.is_empty() {
-                    let (now, later) = rest.split_at(rest.len().min(XERIAL_BLOCK - block.len()));
-                    block.extend_from_slice(now);
-                    rest = later;
-                    if block.len() == XERIAL_BLOCK {
-                        end_xerial_block(out, block);
-                    }
-                }
-            }
+            Encoder::Snappy(encoder) => encoder.write(bytes),
             Encoder::Lz4(encoder) => encoder.write_all(bytes).expect(MEMORY),
             Encoder::Zstd(encoder) => encoder.write_all(bytes).expect(MEMORY),
         }
@@ -350,7 +348,8 @@ impl Compressor {
     #[expect(clippy::len_without_is_empty, reason = "no caller needs to know whether the output is empty")]
     pub fn len(&self) -> usize {
         match &self.0 {
-            Encoder::None(out) | Encoder::Snappy { out, .. } => out.len(),
+            Encoder::None(out) => out.len(),
+            Encoder::Snappy(encoder) => encoder.out.len(),
             Encoder::Gzip(encoder) => encoder.get_ref().len(),
             Encoder::Lz4(encoder) => encoder.get_ref().len(),
             Encoder::Zstd(encoder) => encoder.get_ref().len(),
@@ -360,17 +359,12 @@ impl Compressor {
     /// Ends the stream and returns the compressed data.
     ///
     /// # Panics
-    /// Never: an encoder that writes to memory doesn't fail.
+    /// Fewer bytes were written than `with_level` was told.
     pub fn finish(&mut self) -> Vec<u8> {
         match std::mem::replace(&mut self.0, Encoder::None(Vec::new())) {
             Encoder::None(out) => out,
             Encoder::Gzip(encoder) => encoder.finish().expect(MEMORY),
-            Encoder::Snappy { mut out, mut block } => {
-                if !block.is_empty() {
-                    end_xerial_block(&mut out, &mut block);
-                }
-                out
-            }
+            Encoder::Snappy(encoder) => encoder.finish(),
             Encoder::Lz4(encoder) => encoder.finish().expect(MEMORY),
             Encoder::Zstd(encoder) => encoder.finish().expect(MEMORY),
         }
@@ -379,9 +373,13 @@ impl Compressor {
 
 /// The highest levels of zstd take hundreds of megabytes for a stream of unknown size. Their tables are limited to what
 /// a batch can fill.
-fn zstd_encoder(level: i32) -> io::Result<zstd::stream::write::Encoder<'static, Vec<u8>>> {
+fn zstd_encoder(
+    level: i32,
+    plain_bytes: Option<usize>,
+) -> io::Result<zstd::stream::write::Encoder<'static, Vec<u8>>> {
     use zstd::stream::raw::CParameter::{ChainLog, HashLog, WindowLog};
     let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), level)?;
+    encoder.set_pledged_src_size(plain_bytes.map(|bytes| bytes as u64))?;
     if level >= 9 {
         [WindowLog(22), HashLog(20), ChainLog(20)]
             .into_iter()
@@ -390,11 +388,57 @@ fn zstd_encoder(level: i32) -> io::Result<zstd::stream::write::Encoder<'static, 
     Ok(encoder)
 }
 
-fn end_xerial_block(out: &mut Vec<u8>, block: &mut Vec<u8>) {
-    let packed = snap::raw::Encoder::new().compress_vec(block).expect("a block is small");
-    out.extend_from_slice(&u32::try_from(packed.len()).expect("a block is small").to_be_bytes());
-    out.extend_from_slice(&packed);
-    block.clear();
+/// Writes snappy in xerial's framing.
+struct SnappyEncoder {
+    encoder: snap::raw::Encoder,
+    /// The bytes that don't fill a block yet.
+    pending: Vec<u8>,
+    /// The library needs room for its worst case, which is zeroed only once.
+    packed: Vec<u8>,
+    out: Vec<u8>,
+}
+
+impl SnappyEncoder {
+    fn new() -> Self {
+        let encoder = snap::raw::Encoder::new();
+        SnappyEncoder { encoder, pending: Vec::new(), packed: Vec::new(), out: XERIAL.to_vec() }
+    }
+
+    fn write(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let (now, later) = bytes.split_at(bytes.len().min(XERIAL_BLOCK - self.pending.len()));
+            if now.len() == XERIAL_BLOCK {
+                self.write_block(now);
+            } else {
+                self.pending.extend_from_slice(now);
+            }
+            if self.pending.len() == XERIAL_BLOCK {
+                self.write_pending();
+            }
+            bytes = later;
+        }
+    }
+
+    fn write_pending(&mut self) {
+        let mut pending = std::mem::take(&mut self.pending);
+        self.write_block(&pending);
+        pending.clear();
+        self.pending = pending;
+    }
+
+    fn write_block(&mut self, block: &[u8]) {
+        self.packed.resize(snap::raw::max_compress_len(block.len()), 0);
+        let bytes = self.encoder.compress(block, &mut self.packed).expect("there is room for the worst case");
+        self.out.extend_from_slice(&u32::try_from(bytes).expect("a block is small").to_be_bytes());
+        self.out.extend_from_slice(&self.packed[..bytes]);
+    }
+
+    fn finish(mut self) -> Vec<u8> {
+        if !self.pending.is_empty() {
+            self.write_pending();
+        }
+        self.out
+    }
 }
 
 #[cfg(test)]
@@ -411,6 +455,18 @@ mod tests {
         }
         let raw = snap::raw::Encoder::new().compress_vec(&plain).unwrap();
         assert_eq!(decompress(Codec::Snappy, &raw).unwrap(), plain, "raw snappy");
+    }
+
+    #[test]
+    fn a_stream_may_be_written_in_pieces_of_any_size() {
+        let plain: Vec<u8> = (0..200_000_u32).map(|nth| u8::try_from(nth * 7 % 251).unwrap()).collect();
+        for codec in CODECS {
+            for piece_bytes in [1000, XERIAL_BLOCK, 2 * XERIAL_BLOCK + 1] {
+                let mut compressor = Compressor::new(codec);
+                plain.chunks(piece_bytes).for_each(|piece| compressor.write(piece));
+                assert!(decompress(codec, &compressor.finish()).unwrap() == plain, "{codec:?} {piece_bytes}");
+            }
+        }
     }
 
     #[test]

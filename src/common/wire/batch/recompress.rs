@@ -32,7 +32,7 @@ pub fn recompress(
     let from = BatchMeta::read(batch).and_then(|meta| meta.codec()).ok_or(CompressError::Damaged)?;
     let (header, records) = batch.split_at(BATCH_HEADER_BYTES);
     let mut source = decompressor(from, records, DecompressLimits::STORED, interrupt)?;
-    let mut out = Compressor::with_level(to.codec, to.level);
+    let mut out = Compressor::with_level(to.codec, to.level, (from == Codec::None).then_some(records.len()));
     loop {
         let bytes = source.fill_buf()?;
         if bytes.is_empty() {
