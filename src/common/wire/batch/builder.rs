@@ -75,21 +75,54 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&[u8], Option<&[u8]>)],
     ) -> Self {
-        let mut body = vec![0];
-        put_varint(&mut body, timestamp.wrapping_sub(self.base_timestamp));
-        put_varint(&mut body, i64::from(self.count));
-        put_nullable(&mut body, key);
-        put_nullable(&mut body, value);
-        put_varint(&mut body, length_for(headers.len()));
-        for (name, value) in headers {
-            put_nullable(&mut body, Some(name));
-            put_nullable(&mut body, *value);
+        self.push_within(usize::MAX, timestamp, key, value, headers);
+        self
+    }
+
+    /// Adds a record, unless the records would then take more than `bytes_max`. The first record is always added.
+    pub fn push_within(
+        &mut self,
+        bytes_max: usize,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&[u8], Option<&[u8]>)],
+    ) -> bool {
+        let numbers =
+            [timestamp.wrapping_sub(self.base_timestamp), self.count.into(), length_for(headers.len())];
+        let header_bytes =
+            headers.iter().map(|(name, value)| nullable_bytes(Some(name)) + nullable_bytes(*value));
+        let bytes = 1
+            + numbers.into_iter().map(varint_bytes).sum::<usize>()
+            + nullable_bytes(key)
+            + nullable_bytes(value)
+            + header_bytes.sum::<usize>();
+        let (out, [timestamp_delta, offset_delta, header_count]) = (&mut self.records, numbers);
+        let all_bytes = varint_bytes(length_for(bytes)) + bytes;
+        if self.count > 0 && out.len() + all_bytes > bytes_max {
+            return false;
         }
-        put_varint(&mut self.records, length_for(body.len()));
-        self.records.append(&mut body);
+        out.reserve(all_bytes);
+        put_varint(out, length_for(bytes));
+        out.push(0);
+        put_varint(out, timestamp_delta);
+        put_varint(out, offset_delta);
+        put_nullable(out, key);
+        put_nullable(out, value);
+        put_varint(out, header_count);
+        for (name, value) in headers {
+            put_nullable(out, Some(name));
+            put_nullable(out, *value);
+        }
         self.max_timestamp = self.max_timestamp.max(timestamp);
         self.count += 1;
-        self
+        true
+    }
+
+    /// The size of the records before compression.
+    #[must_use]
+    pub fn records_bytes(&self) -> usize {
+        self.records.len()
     }
 
     /// Encodes the batch, at offset 0.
@@ -128,6 +161,16 @@ impl BatchBuilder {
 
 fn length_for(length: usize) -> i64 {
     i64::try_from(length).expect("a record is small")
+}
+
+/// The length of a zigzag varint.
+fn varint_bytes(value: i64) -> usize {
+    let zigzag = ((value << 1) ^ (value >> 63)).cast_unsigned();
+    (zigzag | 1).ilog2() as usize / 7 + 1
+}
+
+fn nullable_bytes(part: Option<&[u8]>) -> usize {
+    part.map_or(1, |part| varint_bytes(length_for(part.len())) + part.len())
 }
 
 fn put_nullable(out: &mut Vec<u8>, part: Option<&[u8]>) {
