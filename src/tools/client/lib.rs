@@ -7,6 +7,7 @@
 //! | `cluster` | the client of a whole cluster: the transport for the routing of `ringlog-admin` |
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
+//! | `outbox` | the order of a producer's batches, with several requests in flight and with retries |
 //! | `fetch` | fetch requests |
 //! | `share`, `delivery` | a member of a share group, and the records that it acquires |
 
@@ -14,6 +15,7 @@ mod admin;
 mod cluster;
 mod delivery;
 mod fetch;
+mod outbox;
 mod produce;
 mod security_settings;
 mod share;
@@ -25,6 +27,7 @@ pub use admin::{
 pub use cluster::ClusterClient;
 pub use delivery::{Acknowledged, Acknowledgement, Delivery};
 pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
+pub use outbox::{Outbox, Written};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_admin::{CoordinatorType, SupportedApi, api};
 pub use ringlog_base::partition_of;
