@@ -234,24 +234,26 @@ fn a_consumer_ends_when_nobody_reads_its_output() {
     assert!(status.success(), "{status}");
 }
 
+/// The next frame, with its length.
+pub(crate) fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut frame = length.to_vec();
+    stream.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
+    Ok(frame)
+}
+
 /// Proxies a connection to the broker. The proxy puts COORDINATOR_LOAD_IN_PROGRESS into the first three responses to
 /// ListGroups and ListTransactions, and closes the connection when the client sends OffsetFetch.
 fn forward_as_loading(mut client: TcpStream, broker: SocketAddr) -> io::Result<()> {
-    fn frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-        let mut length = [0; 4];
-        stream.read_exact(&mut length)?;
-        let mut frame = length.to_vec();
-        stream.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
-        Ok(frame)
-    }
     let (mut broker, mut refusals) = (TcpStream::connect(broker)?, 0);
     loop {
-        let request = frame(&mut client)?;
+        let request = read_frame(&mut client)?;
         if request[4..6] == [0, 9] {
             return Ok(());
         }
         broker.write_all(&request)?;
-        let mut response = frame(&mut broker)?;
+        let mut response = read_frame(&mut broker)?;
         if matches!(request[4..6], [0, 16 | 66]) && refusals < 3 {
             // The code follows the length, the correlation ID, the tagged fields and the throttle time.
             response[13..15].copy_from_slice(&ErrorCode::CoordinatorLoadInProgress.code().to_be_bytes());

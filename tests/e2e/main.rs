@@ -16,6 +16,7 @@ mod disks;
 mod for_tests;
 mod large_requests;
 mod mirrors;
+mod pipelines;
 mod profiles;
 mod retention;
 mod settings;

@@ -1,7 +1,8 @@
 //! Positions in a partition, as users write them.
 
+pub(crate) use ringlog_lines::time_text;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Help for flags that take a position.
 pub(crate) const POSITION_HELP: &str = "earliest, latest, an offset such as 1200, -10 for ten records before the end, \
@@ -95,14 +96,6 @@ impl Position {
             Position::Time(_) | Position::Ago(_) => found.unwrap_or(end),
         }
     }
-}
-
-/// Formats a time in ms since 1970. Returns `None` for -1, which means "no timestamp".
-pub(crate) fn time_text(ms: i64) -> Option<String> {
-    let since = Duration::from_millis(u64::try_from(ms).ok()?);
-    // The format can't express years after 9999.
-    let time = SystemTime::checked_add(&UNIX_EPOCH, since).filter(|_| since.as_secs() < 253_402_300_800)?;
-    Some(humantime::format_rfc3339_millis(time).to_string())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The output of a command: named values ("facts") and tables, as text for people or as JSON for programs.
 
 use ringlog_base::escape::{printable, printable_json};
+use ringlog_lines::TextTable;
 use ringlog_metrics::Sum;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -140,34 +141,25 @@ impl Table {
 
     /// Hides the last columns, at most `most`, as far as they have no value. They are for features that aren't in use.
     pub(crate) fn without_empty_end(mut self, most: usize) -> Self {
-        let is_empty = |column: &usize| self.rows.iter().all(|row| row[*column] == Cell::Missing);
+        let is_empty = |column: &usize| self.rows.iter().all(|row| matches!(row[*column], Cell::Missing));
         self.shown -= (0..self.shown).rev().take(most).take_while(is_empty).count();
         self
     }
 
     fn write_text(&self, out: &mut String) {
-        let texts: Vec<Vec<String>> =
-            self.rows.iter().map(|row| row.iter().map(ToString::to_string).collect()).collect();
-        let is_number = |column: usize| {
-            let mut cells = self.rows.iter().map(|row| &row[column]);
-            cells.clone().all(|cell| matches!(cell, Cell::Number(_) | Cell::Bytes(_) | Cell::Missing))
-                && cells.any(|cell| *cell != Cell::Missing)
-        };
-        let width = |column: usize| {
-            let cells = texts.iter().map(|row| row[column].chars().count());
-            cells.chain([self.columns[column].len()]).max().unwrap_or(0)
-        };
-        let layout: Vec<(usize, bool)> =
-            (0..self.shown).map(|column| (width(column), is_number(column))).collect();
-        let header = self.columns.iter().map(|name| name.to_uppercase()).collect();
-        for row in std::iter::once(header).chain(texts) {
-            let mut line = String::new();
-            for (cell, (width, right)) in row.iter().zip(&layout) {
-                let _ =
-                    if *right { write!(line, "{cell:>width$}  ") } else { write!(line, "{cell:<width$}  ") };
+        let mut table = TextTable::new(&self.columns[..self.shown]);
+        for row in &self.rows {
+            for cell in &row[..self.shown] {
+                match cell {
+                    Cell::Text(text) if !text.is_empty() => table.text(text),
+                    Cell::Number(number) => table.number(*number),
+                    Cell::Bytes(_) => table.quantity(&cell.to_string()),
+                    Cell::Missing => table.gap(&cell.to_string()),
+                    _ => table.text(&cell.to_string()),
+                }
             }
-            let _ = writeln!(out, "{}", line.trim_end());
         }
+        table.write(out);
     }
 }
 

@@ -3,16 +3,16 @@
 //! | file | duty |
 //! |---|---|
 //! | `brokers` | the connections and limits of the consumer |
-//! | `batches` | records in batches, without those of aborted transactions |
-//! | `format` | records as text or JSON |
+//! | `format` | the flags for text or JSON |
+//! | `output` | prints what was fetched |
 //! | `schemas` | keys and values with a schema in a registry |
 //! | `member` | membership in a consumer group |
 //! | `share` | reads as a member of a share group |
 
-pub(crate) mod batches;
 pub(crate) mod brokers;
 pub(crate) mod format;
 mod member;
+mod output;
 mod schemas;
 mod share;
 
@@ -21,23 +21,34 @@ use super::position::{POSITION_HELP, Position};
 use super::session::{BrokerFlags, Session};
 use brokers::consumer_conf;
 use clap::Args;
-use format::{FormatFlags, RecordFormat};
+use format::FormatFlags;
+use futures_lite::future::or;
 use member::Member;
-use ringlog_admin::AbortedTransactions;
+pub(crate) use output::print;
+use output::{Fetched, Output};
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::committed_offsets;
 use ringlog_admin::routing::Transport as _;
 use ringlog_base::{Order, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
+use ringlog_lines::fetched;
 use ringlog_rt::output_is_closed;
 use ringlog_schemas::SchemaRegistry;
 use schemas::Schemas;
-use std::io::{ErrorKind, IsTerminal, Write as _};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 /// Time between two commits of a group's offsets, as in Kafka's consumer.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The time that the next fetch gets to leave before the printing blocks this thread.
+const SENDING_TIME: Duration = Duration::from_micros(20);
+
+/// After printing that takes longer, nothing is fetched ahead. A broker would have to keep the response meanwhile.
+const PRINTING_TIME_MAX: Duration = Duration::from_secs(1);
+
+type Polled = Vec<(Place, Result<Found, ClientError>)>;
 
 #[derive(Clone, Debug, Args)]
 pub struct Consume {
@@ -134,17 +145,15 @@ impl Consume {
 
 struct Printer<'a> {
     flags: &'a Consume,
-    format: RecordFormat,
-    schemas: Schemas<'a>,
+    output: Output<'a>,
     consumer: Consumer,
     /// The next offset of each partition that is being read.
     positions: SortedMap<Place, i64>,
     /// The offset at which reading stops, by partition.
     ends: SortedMap<Place, i64>,
-    /// The number of records that may still be printed.
-    left: u64,
-    /// For each partition, the offset after the last printed record, if that offset hasn't been committed yet.
-    uncommitted: SortedMap<Place, i64>,
+    /// What was fetched at `positions` while the records before them were printed.
+    ahead: Option<Polled>,
+    output_keeps_up: bool,
 }
 
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
@@ -173,26 +182,27 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
     }
     let mut printer = Printer {
         flags,
-        format: RecordFormat::new(&flags.format, flags.brokers.json),
-        schemas,
+        output: Output::new(flags, schemas),
         consumer: Consumer::new(ConsumerConf {
             follows: flags.end().is_none(),
             ..consumer_conf(flags.isolation())
         }),
         positions: SortedMap::new(),
         ends: SortedMap::new(),
-        left: flags.count.unwrap_or(u64::MAX),
-        uncommitted: SortedMap::new(),
+        ahead: None,
+        output_keeps_up: false,
     };
     let Some(group) = &flags.group else {
         printer.assign(session, &places, &SortedMap::new()).await?;
-        while printer.goes_on() && !output_is_closed() && printer.print_next(session).await? {}
+        while printer.goes_on() && !output_is_closed() {
+            printer.print_next(session).await?;
+        }
         return Ok(());
     };
     let mut member = Member::new(session, group, names).await?;
     let ended = printer.run_as_member(session, &mut member, group).await;
     if ended.is_ok() {
-        member.commit(session, &printer.uncommitted).await?;
+        member.commit(session, &printer.output.take_uncommitted()).await?;
     }
     member.leave().await;
     ended
@@ -200,7 +210,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
 
 impl Printer<'_> {
     fn goes_on(&self) -> bool {
-        self.left > 0 && !self.positions.is_empty()
+        self.output.wants_more() && !self.positions.is_empty()
     }
 
     async fn run_as_member(
@@ -212,9 +222,9 @@ impl Printer<'_> {
         let mut next_commit = session.world.mono() + COMMIT_INTERVAL;
         // The consumer can't have reached the end before the group has assigned partitions to it.
         let mut was_assigned = false;
-        while session.world.stop_requests() == 0 && self.left > 0 && !output_is_closed() {
+        while session.world.stop_requests() == 0 && self.output.wants_more() && !output_is_closed() {
             if let Some(partitions) = member.heartbeat(session).await? {
-                member.commit(session, &std::mem::take(&mut self.uncommitted)).await?;
+                member.commit(session, &self.output.take_uncommitted()).await?;
                 self.take_over(session, &partitions, group).await?;
                 was_assigned |= !partitions.is_empty();
                 // Send the next heartbeat first: the coordinator waits for this member to acknowledge the new
@@ -226,11 +236,11 @@ impl Printer<'_> {
                     return Ok(());
                 }
                 session.pause().await;
-            } else if !self.print_next(session).await? {
-                return Ok(());
+            } else {
+                self.print_next(session).await?;
             }
             if !session.is_before(next_commit) {
-                member.commit(session, &std::mem::take(&mut self.uncommitted)).await?;
+                member.commit(session, &self.output.take_uncommitted()).await?;
                 next_commit = session.world.mono() + COMMIT_INTERVAL;
             }
         }
@@ -275,83 +285,67 @@ impl Printer<'_> {
             // Commit the start position of partitions that have no committed offset. Otherwise tools would show no lag
             // for them.
             let new = places.iter().filter(|place| !committed.contains_key(*place));
-            self.uncommitted.extend(new.map(|place| (place.clone(), positions[place])));
+            new.for_each(|place| self.output.set_uncommitted(place, positions[place]));
         }
         self.ends.clear();
         if let Some(end) = self.flags.end() {
             self.ends = session.resolve(places, end, isolation).await?;
             positions.retain(|place, at| *at < self.ends[place]);
         }
-        self.positions = positions;
+        (self.positions, self.ahead) = (positions, None);
         Ok(())
     }
 
-    /// Waits for records and prints them. Returns false if standard output was closed.
-    async fn print_next(&mut self, session: &mut Session) -> Result<bool, ClientError> {
-        for (place, found) in self.consumer.poll(session, &self.positions).await {
-            let (found, (topic, partition)) = (found?, &place);
-            let is_at_end = matches!(found, Found::End(_));
-            let next = match found {
-                Found::Batches(bytes, aborted) => {
-                    let (out, next) =
-                        self.read(&place, &bytes, AbortedTransactions::of_response(&aborted))?;
-                    if !print(&out)? {
-                        return Ok(false);
-                    }
-                    self.uncommitted.insert(place.clone(), next);
-                    next
-                }
-                Found::Deleted(next) | Found::End(next) => {
-                    eprintln!(
-                        "ringlog: {topic}-{partition}: records were removed; continuing at offset {next}"
-                    );
-                    next
-                }
+    /// Waits for records and prints them, while the brokers already answer the next fetch.
+    async fn print_next(&mut self, session: &mut Session) -> Result<(), ClientError> {
+        let polled = match self.ahead.take() {
+            Some(polled) => polled,
+            None => self.consumer.poll(session, &self.positions).await,
+        };
+        let fetched = self.advance(polled);
+        let Printer { consumer, positions, output, output_keeps_up, .. } = self;
+        let (world, fetches_ahead) = (session.world.clone(), *output_keeps_up && !positions.is_empty());
+        let print = || {
+            let begun = world.mono();
+            output.print_all(fetched)?;
+            *output_keeps_up = world.mono() < begun + PRINTING_TIME_MAX;
+            Ok(*output_keeps_up && output.wants_more())
+        };
+        if !fetches_ahead {
+            return print().map(drop);
+        }
+        let mut next = Box::pin(consumer.poll(session, positions));
+        let sending = async {
+            world.sleep(SENDING_TIME).await;
+            None
+        };
+        let early = or(async { Some(next.as_mut().await) }, sending).await;
+        if print()? {
+            self.ahead = if early.is_some() { early } else { Some(next.await) };
+        } else {
+            drop(next);
+            // The response would be taken for the response to the next request.
+            session.disconnect();
+        }
+        Ok(())
+    }
+
+    /// Moves the positions behind what was fetched.
+    fn advance(&mut self, polled: Polled) -> Vec<Fetched> {
+        let advance = |(place, found): (Place, Result<Found, ClientError>)| {
+            let (from, end) = (self.positions[&place], self.ends.get(&place).copied());
+            let next = match &found {
+                Ok(Found::Batches(bytes, _)) => fetched::offsets(bytes).map_or(from, |it| it.end.max(from)),
+                Ok(Found::Deleted(next) | Found::End(next)) => *next,
+                Err(_) => from,
             };
-            if self.ends.get(&place).is_some_and(|end| is_at_end || next >= *end) {
+            if end.is_some_and(|end| next >= end || matches!(found, Ok(Found::End(_)))) {
                 self.positions.remove(&place);
             } else {
-                self.positions.insert(place, next);
+                self.positions.insert(place.clone(), next);
             }
-            if self.left == 0 {
-                break;
-            }
-        }
-        Ok(true)
-    }
-
-    /// Formats the fetched records of a partition as lines. Also returns the offset after the last record.
-    fn read(
-        &mut self,
-        place: &Place,
-        bytes: &[u8],
-        mut aborted: AbortedTransactions,
-    ) -> Result<(Vec<u8>, i64), ClientError> {
-        let (topic, partition) = (place.0.as_str(), place.1);
-        let from = self.positions.get(place).copied().unwrap_or(0);
-        let end = self.ends.get(place).copied().unwrap_or(i64::MAX);
-        let (mut out, format, left) = (Vec::new(), &self.format, &mut self.left);
-        let next = batches::read(bytes, from, &mut aborted, &mut |record| {
-            if record.offset < end {
-                format.write_decoded((topic, partition), record, &mut self.schemas, &mut out);
-                *left -= 1;
-            }
-            *left > 0 && record.offset < end
-        });
-        let next = next.map_err(|why| ClientError::Missing {
-            what: "records",
-            why: format!("{topic}-{partition}: {why}; --from can skip it"),
-        });
-        Ok((out, next?.min(end)))
-    }
-}
-
-/// Writes to standard output. Returns false if its reader is gone, as with `ringlog consume | head`.
-pub(crate) fn print(bytes: &[u8]) -> Result<bool, ClientError> {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(ClientError::Missing { what: "standard output", why: error.to_string() }),
+            Fetched { place, offsets: from..end.unwrap_or(i64::MAX), found }
+        };
+        polled.into_iter().map(advance).collect()
     }
 }

@@ -2,18 +2,12 @@
 
 use ringlog_base::SortedSet;
 use ringlog_base::escape::printable;
-use ringlog_schemas::{Framed, Reading, RecordDecoder, RecordPart, SchemaId};
+use ringlog_lines::{Decoding, Decodings, RecordFormat};
+use ringlog_schemas::{Framed, RecordDecoder, RecordPart};
 use ringlog_wire::batch::RecordView;
 
 /// Each note is printed once, and only this many are: a topic may have millions of records that can't be decoded.
 const NOTES_MAX: usize = 20;
-
-/// The readings of a record's key and value, if these begin like those of Confluent's serializers.
-#[derive(Debug, Default)]
-pub(crate) struct Readings {
-    pub(crate) key: Option<(SchemaId, Reading)>,
-    pub(crate) value: Option<(SchemaId, Reading)>,
-}
 
 pub(super) struct Schemas<'a> {
     /// `None` without a registry.
@@ -26,16 +20,21 @@ impl<'a> Schemas<'a> {
         Schemas { decoder, printed_notes: SortedSet::new() }
     }
 
-    /// Decodes those parts of a record that `is_printed` chooses, and prints new notes on standard error.
+    pub(super) fn has_registry(&self) -> bool {
+        self.decoder.is_some()
+    }
+
+    /// Decodes those parts of a record that the format shows, and prints new notes on standard error.
     pub(super) fn read(
         &mut self,
         (topic, partition): (&str, i32),
         record: &RecordView<'_>,
-        is_printed: impl Fn(RecordPart) -> bool,
-    ) -> Readings {
-        let Some(decoder) = &mut self.decoder else { return Readings::default() };
+        format: &RecordFormat,
+    ) -> Decodings {
+        let Some(decoder) = &mut self.decoder else { return Decodings::default() };
+        let [shows_key, shows_value] = format.shows();
         let mut read = |part, name: &str, bytes: Option<&[u8]>| {
-            let framed = Framed::find(part, bytes.filter(|_| is_printed(part))?, record.headers)?;
+            let framed = Framed::find(part, bytes?, record.headers)?;
             let (id, reading, printed) = (framed.id, decoder.decode(&framed), &mut self.printed_notes);
             if let Some(note) = &reading.note
                 && printed.len() < NOTES_MAX
@@ -46,11 +45,11 @@ impl<'a> Schemas<'a> {
                 let last = if printed.len() == NOTES_MAX { " Further notes are left out." } else { "" };
                 eprintln!("ringlog: {place}: {name} with schema ID {id}{raw}: {}{last}", printable(note));
             }
-            Some((id, reading))
+            Some(Decoding { schema_id: id.into(), json: reading.json, note: reading.note })
         };
-        Readings {
-            key: read(RecordPart::Key, "key", record.key),
-            value: read(RecordPart::Value, "value", record.value),
+        Decodings {
+            key: read(RecordPart::Key, "key", record.key.filter(|_| shows_key)),
+            value: read(RecordPart::Value, "value", record.value.filter(|_| shows_value)),
         }
     }
 }

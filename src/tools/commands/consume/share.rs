@@ -1,6 +1,5 @@
 //! `ringlog consume --share`: prints records as a member of a share group.
 
-use super::format::RecordFormat;
 use super::schemas::Schemas;
 use super::{Consume, print};
 use crate::session::Session;
@@ -35,7 +34,7 @@ async fn print_records(
     member: &mut ShareMember,
     mut schemas: Schemas<'_>,
 ) -> Result<(), ClientError> {
-    let format = RecordFormat::new(&flags.format, flags.brokers.json);
+    let format = flags.format.format(flags.brokers.json);
     let mut left = flags.count.unwrap_or(u64::MAX);
     while left > 0 && session.world.stop_requests() == 0 && !output_is_closed() {
         // A release uses up one of a record's deliveries, so the member takes no more records than it will print.
@@ -49,12 +48,8 @@ async fn print_records(
                     return Acknowledgement::Release;
                 }
                 left -= 1;
-                format.write_decoded(
-                    (&delivery.topic, delivery.partition.partition.0),
-                    record,
-                    &mut schemas,
-                    &mut out,
-                );
+                let place = (delivery.topic.as_str(), delivery.partition.partition.0);
+                format.write(place, record, &schemas.read(place, record, &format), &mut out);
                 Acknowledgement::Accept
             })?;
             if !print(&out)? {

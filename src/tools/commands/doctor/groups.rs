@@ -5,7 +5,6 @@
 
 use super::gather::{note, report, up};
 use super::rights::Rights;
-use crate::consume::batches;
 use crate::consume::brokers::consumer_conf;
 use crate::group::{describe_group, readers};
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
@@ -18,6 +17,7 @@ use ringlog_base::{Order, SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, Runtime as _};
+use ringlog_lines::fetched;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_security::acl::AclOperation;
@@ -196,7 +196,7 @@ async fn is_all_aborted(
         let positions = SortedMap::from([(place.clone(), offsets.start)]);
         let Some((_, found)) = consumer.poll(session, &positions).await.pop() else { continue };
         let Found::Batches(bytes, aborted) = found? else { break };
-        let next = batches::read(
+        let next = fetched::read(
             &bytes,
             offsets.start,
             &mut AbortedTransactions::of_response(&aborted),

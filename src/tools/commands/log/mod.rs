@@ -14,7 +14,7 @@ mod journal;
 mod partition;
 mod source;
 
-use crate::consume::format::{FormatFlags, RecordFormat};
+use crate::consume::format::FormatFlags;
 use crate::consume::print;
 use crate::pages::DataDirFlags;
 use crate::position::time_text;
@@ -23,6 +23,7 @@ use clap::{Args, Subcommand};
 use directory::{DataDir, NamedLog};
 use partition::LogFacts;
 use ringlog_base::Offset;
+use ringlog_lines::Decodings;
 use ringlog_wire::batch::{BatchMeta, EndMarker, visit_records};
 use std::path::PathBuf;
 
@@ -164,7 +165,7 @@ fn verify(dir: &mut DataDir, logs: &[NamedLog]) -> Report {
 }
 
 fn dump(dir: &mut DataDir, logs: &[NamedLog], flags: &Dump) -> Report {
-    let format = RecordFormat::new(&flags.format, flags.selection.json);
+    let format = flags.format.format(flags.selection.json);
     let (to, mut left) = (flags.to.unwrap_or(Offset::MAX), flags.count.unwrap_or(u64::MAX));
     let mut problems = Vec::new();
     for log in logs {
@@ -182,7 +183,7 @@ fn dump(dir: &mut DataDir, logs: &[NamedLog], flags: &Dump) -> Report {
             } else if !meta.is_control() {
                 let visited = visit_records(batch, |record| {
                     if (from..to).contains(&record.offset) && left > 0 {
-                        format.write(place, &record, &mut out);
+                        format.write(place, &record, &Decodings::default(), &mut out);
                         left -= 1;
                     }
                 });

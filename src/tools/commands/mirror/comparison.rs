@@ -3,9 +3,9 @@
 //! Each cluster compacts by itself, and rewrites batches when it does. So the comparison takes records, not bytes. In a
 //! compacted topic, one side may lack a record that a later record with the same key has replaced.
 
-use crate::consume::batches::{check, unreadable};
 use ringlog_admin::AbortedTransactions;
 use ringlog_base::{Offset, SortedMap};
+use ringlog_lines::fetched::{check, unreadable};
 use ringlog_wire::batch::{iter_batches, visit_records};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -65,7 +65,7 @@ pub(super) fn read(
                 Entry { offset: it.offset, content, leader_epoch, key, is_tombstone: it.value.is_none() };
             entries.extend((it.offset >= from).then_some(entry));
         });
-        visited.map_err(|error| unreadable(&meta, error))?;
+        visited.map_err(|error| unreadable(&meta, &error))?;
         next = next.max(meta.last_offset().saturating_add(1));
     }
     Ok((entries, next))

@@ -2,10 +2,10 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `lines` | records from lines |
-//! | `writer` | batches, their partitions, and requests to leaders |
+//! | `input` | reads ahead |
+//! | `writer` | requests to leaders, and retries |
 
-mod lines;
+mod input;
 mod writer;
 
 use super::advice::explain;
@@ -13,10 +13,19 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::settings::Assignment;
 use clap::{Args, ValueEnum};
-use lines::{LineFormat, Lines, NewRecord};
+use input::{Arrival, InputQueue};
 use ringlog_client::ClientError;
+use ringlog_io::Runtime as _;
+use ringlog_lines::{BadLine, Batcher, BatcherConf, LineFormat, Placement};
 use ringlog_wire::batch::Codec;
-use writer::{TopicWriter, WriteOptions};
+use serde_json::Value;
+use writer::TopicWriter;
+
+/// The size of a batch before compression: half of the default `max.message.bytes`.
+const BATCH_BYTES_MAX: usize = 512 * 1024;
+
+/// The same with `acks=0`, where the producer doesn't learn that a topic takes only smaller batches.
+const UNCONFIRMED_BATCH_BYTES_MAX: usize = 64 * 1024;
 
 /// Which replicas must have a record before the broker confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -106,23 +115,37 @@ impl Produce {
         Err(ClientError::Missing { what, why: why.to_owned() })
     }
 
-    /// The record in a line, or what is wrong with the line. `partitions` is the number that the topic has.
-    fn record(&self, format: &LineFormat, line: &[u8], partitions: usize) -> Result<NewRecord, String> {
-        let mut record = match self.input {
-            Input::Text => format.parse(line)?,
-            Input::Json => NewRecord::from_json(line)?,
-        };
-        let added = self.headers.iter().map(|it| (it.name.clone().into(), Some(it.value.clone().into())));
-        record.headers.extend(added);
-        match record.partition {
-            _ if !self.keep_partitions => record.partition = self.partition,
-            None => return Err("has no field \"partition\"".to_owned()),
-            Some(partition) if usize::try_from(partition).is_ok_and(|index| index < partitions) => {}
+    /// `partitions` is the number that the topic has.
+    fn batcher_conf(&self, partitions: usize) -> Result<BatcherConf, ClientError> {
+        let placement = match self.partition {
+            None if self.keep_partitions => Placement::ByLine,
+            None => Placement::ByKey,
             Some(partition) => {
-                return Err(format!("is for partition {partition}, which {} lacks", self.topic));
+                let index = usize::try_from(partition).ok().filter(|index| *index < partitions);
+                Placement::Fixed(index.ok_or_else(|| {
+                    let last = partitions.saturating_sub(1);
+                    let why = format!("{} has the partitions 0 to {last}, and no {partition}", self.topic);
+                    ClientError::Missing { what: "--partition", why }
+                })?)
             }
-        }
-        Ok(record)
+        };
+        let format = match self.input {
+            Input::Text => LineFormat::Text { separator: self.separator.clone(), null: self.null.clone() },
+            Input::Json => LineFormat::Json,
+        };
+        Ok(BatcherConf {
+            topic: self.topic.clone(),
+            partitions,
+            format,
+            placement,
+            headers: self.headers.iter().map(|it| (it.name.clone(), it.value.clone())).collect(),
+            codec: self.compression.codec(),
+            batch_bytes_max: if self.acks == Acks::None {
+                UNCONFIRMED_BATCH_BYTES_MAX
+            } else {
+                BATCH_BYTES_MAX
+            },
+        })
     }
 }
 
@@ -130,57 +153,83 @@ impl Produce {
 /// so far.
 pub(crate) async fn run(session: &mut Session, flags: &Produce) -> Result<Report, ClientError> {
     flags.check()?;
-    let options = WriteOptions { acks: flags.acks, codec: flags.compression.codec() };
-    let mut writer = TopicWriter::new(session, &flags.topic, options).await?;
-    let partitions = writer.partitions();
-    if let Some(partition) = flags.partition
-        && !usize::try_from(partition).is_ok_and(|partition| partition < partitions)
-    {
-        let last = partitions.saturating_sub(1);
-        let why = format!("{} has the partitions 0 to {last}, and no {partition}", flags.topic);
-        return Err(ClientError::Missing { what: "--partition", why });
-    }
-    let ended = write_lines(session, flags, &mut writer).await;
+    let topic = session.topic(&flags.topic).await?;
+    let batcher = Batcher::new(flags.batcher_conf(topic.partitions.len())?, session.world.random());
+    let mut writer = TopicWriter::new(session, &topic, flags.acks).await?;
+    let ended = write_lines(session, flags.input, batcher, &mut writer).await;
     let mut table = Table::new("records", &["partition", "records", "first offset", "last offset"]);
-    for (partition, written) in writer.written() {
-        table.row([(*partition).into(), written.records.into(), written.first.into(), written.last.into()]);
+    for (partition, written) in writer.written().into_iter().enumerate().filter(|(_, it)| it.records > 0) {
+        table.row([partition.into(), written.records.into(), written.first.into(), written.last.into()]);
     }
-    let problems = ended.err().into_iter().collect();
+    let problems = ended.unwrap_or_else(|error| Some(explain(&error))).into_iter().collect();
     Ok(Report { problems, ..Report::default() }.table(table))
 }
 
-async fn write_lines(session: &mut Session, flags: &Produce, writer: &mut TopicWriter) -> Result<(), String> {
-    let format = LineFormat { separator: flags.separator.clone(), null: flags.null.clone() };
-    let (mut lines, mut count) = (Lines::new(std::io::stdin()), 0);
-    loop {
-        // Another thread reads standard input, so that waiting for a typed line doesn't hold up the connections.
-        let world = session.world.shared();
-        let reading = world.compute(move || {
-            let group = lines.next_group();
-            (lines, group)
-        });
-        let (reader, group) = reading.await;
-        lines = reader;
-        let group = group.map_err(|error| format!("standard input: {error}"))?;
-        if group.is_empty() {
-            return writer.finish(session).await.map_err(|error| explain(&error));
-        }
-        let mut records: Vec<NewRecord> = Vec::with_capacity(group.len());
-        let mut bad_line = None;
-        for line in &group {
-            count += 1;
-            if flags.input == Input::Json && line.trim_ascii().is_empty() {
-                continue;
-            }
-            match flags.record(&format, line, writer.partitions()) {
-                Ok(record) => records.push(record),
-                Err(why) => {
-                    bad_line = Some(format!("line {count} {why}; it wasn't written"));
-                    break;
+/// Writes the lines up to the end or the first problem of the input, and returns that problem.
+///
+/// Nothing waits for a timer. The lines that have arrived are sent at once, and those that arrive until a response comes
+/// form the next batches.
+async fn write_lines(
+    session: &mut Session,
+    kind: Input,
+    mut batcher: Batcher,
+    writer: &mut TopicWriter,
+) -> Result<Option<String>, ClientError> {
+    let unreadable = |error| Some(format!("standard input: {error}"));
+    let mut input = match InputQueue::start() {
+        Ok(input) => input,
+        Err(error) => return Ok(unreadable(error)),
+    };
+    let problem = 'input: loop {
+        match input.take() {
+            Ok(Arrival::Lines(mut lines)) => loop {
+                match batcher.add(&lines, session.world.wall_ms()) {
+                    Ok(taken) if taken == lines.len() => break,
+                    Ok(taken) => lines = lines.slice(taken..),
+                    Err(bad) => break 'input Some(explain_line(&bad, kind)),
+                }
+                writer.write(session, batcher.take_round()).await?;
+            },
+            Ok(Arrival::Nothing) => {
+                writer.write(session, batcher.take_round()).await?;
+                if writer.is_idle() {
+                    input = input.wait(&session.world.shared()).await;
+                } else {
+                    writer.step(session).await?;
                 }
             }
+            Ok(Arrival::End) => break None,
+            Err(error) => break unreadable(error),
         }
-        writer.write(session, &records).await.map_err(|error| explain(&error))?;
-        bad_line.map_or(Ok(()), Err)?;
+    };
+    writer.write(session, batcher.take_round()).await?;
+    writer.finish(session).await.map(|()| problem)
+}
+
+fn explain_line(BadLine { number, text, why }: &BadLine, kind: Input) -> String {
+    const OF_REGISTRY: [&str; 4] = ["key_schema_id", "key_note", "value_schema_id", "value_note"];
+    let why = match (kind == Input::Json).then(|| serde_json::from_slice::<Value>(text)) {
+        Some(Err(error)) => format!("isn't JSON ({error})"),
+        Some(Ok(json)) if OF_REGISTRY.iter().any(|name| json.get(name).is_some()) => {
+            "was read with a schema registry; to copy records, use `consume --raw`".to_owned()
+        }
+        _ => why.clone(),
+    };
+    format!("line {number} {why}; it wasn't written")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_syntax_and_decoded_records_are_explained() {
+        let explained = |text: &str, kind| {
+            explain_line(&BadLine { number: 7, text: text.into(), why: "is bad".into() }, kind)
+        };
+        assert!(explained(r#"{"value":{"price":3},"value_schema_id":7}"#, Input::Json).contains("--raw"));
+        assert!(explained(r#"{"value":x}"#, Input::Json).starts_with("line 7 isn't JSON (expected value at"));
+        assert_eq!(explained("{}", Input::Json), "line 7 is bad; it wasn't written");
+        assert_eq!(explained("{", Input::Text), "line 7 is bad; it wasn't written");
     }
 }

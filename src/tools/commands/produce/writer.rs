@@ -1,40 +1,19 @@
-//! Writes batches to the leaders of a topic's partitions. With `acks=all` the producer is idempotent, so a batch that
-//! is sent again isn't written twice (KIP-98).
+//! Sends the batches of an outbox to the leaders of a topic's partitions, without waiting for each response.
 
 use super::Acks;
-use super::lines::{BYTES_MAX, NewRecord};
-use crate::offsets::Place;
 use crate::session::Session;
-use bytes::Bytes;
 use ringlog_admin::retry::is_retriable;
 use ringlog_admin::routing::Transport as _;
 use ringlog_admin::transactions::start_producer;
-use ringlog_base::{ErrorCode, SortedMap, SortedSet};
-use ringlog_client::{ClientError, api, partition_of};
-use ringlog_io::Runtime as _;
-use ringlog_wire::Records;
-use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use ringlog_base::SortedSet;
+use ringlog_client::{ClientError, Outbox, Written, api};
+use ringlog_wire::batch::BatchBuilder;
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use ringlog_wire::generated::{MetadataRequest, MetadataResponse, ProduceResponse};
+use std::time::Duration;
 
 /// How long the leader waits for its followers, in ms.
 const TIMEOUT_MS: i32 = 30_000;
-
-pub(super) struct WriteOptions {
-    pub(super) acks: Acks,
-    pub(super) codec: Codec,
-}
-
-/// The records that were written to a partition. There are no offsets with `acks=0`.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Written {
-    pub(super) records: usize,
-    pub(super) first: Option<i64>,
-    pub(super) last: Option<i64>,
-}
-
-/// A batch and the number of its records.
-type Batch = (Bytes, usize);
 
 /// Whether batches may be sent again after this error.
 fn may_retry(error: &ClientError, acks: Acks) -> bool {
@@ -50,210 +29,143 @@ fn may_retry(error: &ClientError, acks: Acks) -> bool {
 
 pub(super) struct TopicWriter {
     topic: String,
-    options: WriteOptions,
-    partitions: usize,
-    /// The cached leader of each partition. Cleared when a request fails.
-    leaders: SortedMap<i32, i32>,
-    /// ID and epoch of an idempotent producer.
-    producer: Option<(i64, i16)>,
-    sequences: SortedMap<i32, i32>,
-    /// A round-robin counter that chooses the partition for each batch of records without keys.
-    turn: usize,
-    written: SortedMap<i32, Written>,
+    acks: Acks,
+    outbox: Outbox,
+    /// What has gone wrong since the last retry.
+    errors: Vec<ClientError>,
+    /// The brokers whose connections have failed since the last retry.
+    silent: SortedSet<i32>,
+    /// With `acks=0`, the brokers that were sent requests since the last retry.
+    unconfirmed: SortedSet<i32>,
 }
 
 impl TopicWriter {
     pub(super) async fn new(
         session: &mut Session,
-        topic: &str,
-        options: WriteOptions,
+        topic: &MetadataResponseTopic,
+        acks: Acks,
     ) -> Result<TopicWriter, ClientError> {
-        let partitions = session.topic(topic).await?.partitions.len();
-        let producer = match options.acks {
-            Acks::All => Some(session.run(start_producer(None, TIMEOUT_MS)).await?),
-            _ => None,
+        let (number, producer) = match acks {
+            Acks::All => (-1, Some(session.run(start_producer(None, TIMEOUT_MS)).await?)),
+            Acks::Leader => (1, None),
+            Acks::None => (0, None),
         };
-        let turn = usize::try_from(session.world.random() >> 33).unwrap_or(0);
         Ok(TopicWriter {
-            topic: topic.to_owned(),
-            options,
-            partitions,
-            leaders: SortedMap::new(),
-            producer,
-            sequences: SortedMap::new(),
-            turn,
-            written: SortedMap::new(),
+            topic: topic.name.as_deref().unwrap_or_default().to_owned(),
+            acks,
+            outbox: Outbox::new(topic, number, TIMEOUT_MS, producer),
+            errors: Vec::new(),
+            silent: SortedSet::new(),
+            unconfirmed: SortedSet::new(),
         })
     }
 
-    pub(super) fn partitions(&self) -> usize {
-        self.partitions
+    pub(super) fn written(&self) -> Vec<Written> {
+        self.outbox.written()
     }
 
-    pub(super) fn written(&self) -> &SortedMap<i32, Written> {
-        &self.written
+    /// Whether all batches are confirmed.
+    pub(super) fn is_idle(&self) -> bool {
+        self.outbox.waiting().is_none() && self.outbox.awaited().is_none()
     }
 
-    /// Writes records, and waits until the leaders confirm them.
+    /// Sends batches. Returns when the last one is on its way.
     pub(super) async fn write(
         &mut self,
         session: &mut Session,
-        mut records: &[NewRecord],
+        batches: Vec<(usize, BatchBuilder)>,
     ) -> Result<(), ClientError> {
-        while !records.is_empty() {
-            // A large record gets a batch of its own, because `max.message.bytes` limits batches.
-            let mut bytes = 0;
-            let fitting = records.iter().take_while(|record| {
-                bytes += record.bytes();
-                bytes <= BYTES_MAX
-            });
-            let (round, rest) = records.split_at(fitting.count().max(1));
-            self.write_round(session, round).await?;
-            records = rest;
+        self.outbox.add(batches);
+        while self.outbox.waiting().is_some() {
+            self.step(session).await?;
         }
         Ok(())
     }
 
-    async fn write_round(&mut self, session: &mut Session, records: &[NewRecord]) -> Result<(), ClientError> {
-        let mut pending = self.batches(records, session.world.wall_ms());
+    /// Sends a request if one may be sent, and otherwise waits for a response.
+    pub(super) async fn step(&mut self, session: &mut Session) -> Result<(), ClientError> {
         let until = session.retry_until();
-        while !pending.is_empty() {
-            let sent = self.send(session, &mut pending).await;
-            if let Err(error) = sent
-                && !(may_retry(&error, self.options.acks) && session.is_before(until))
-            {
-                return Err(error);
+        if let Some((leader, request)) = self.outbox.next_request() {
+            let sent =
+                async { session.broker(leader).await?.send_request(api::PRODUCE, &request).await }.await;
+            if let Err(error) = sent {
+                self.silent.insert(leader);
+                self.errors.push(error);
+            } else if self.acks == Acks::None {
+                self.unconfirmed.insert(leader);
+                self.outbox.assume_written();
             }
-            if !pending.is_empty() {
-                session.disconnect();
-                self.leaders.clear();
-                session.pause().await;
-            }
+        } else if let Some(leader) = self.outbox.awaited() {
+            self.receive(session, leader).await;
+        } else if let Some(partition) = self.outbox.waiting() {
+            let found = self.find_leader(session, partition).await;
+            self.errors.extend(found.err());
         }
-        Ok(())
+        if self.errors.is_empty() && !self.outbox.has_failed() {
+            Ok(())
+        } else {
+            self.recover(session, until).await
+        }
     }
 
-    /// Makes one batch for each partition.
-    fn batches(&mut self, records: &[NewRecord], now_ms: i64) -> SortedMap<i32, Batch> {
-        self.turn = self.turn.wrapping_add(1);
-        let mut groups: SortedMap<i32, Vec<&NewRecord>> = SortedMap::new();
-        for record in records {
-            let chosen = match &record.key {
-                Some(key) => partition_of(key, self.partitions),
-                None => self.turn % self.partitions,
-            };
-            let partition = record.partition.unwrap_or_else(|| i32::try_from(chosen).unwrap_or(0));
-            groups.entry(partition).or_default().push(record);
+    async fn receive(&mut self, session: &mut Session, leader: i32) {
+        if self.silent.contains(&leader) {
+            return self.outbox.take_silence();
         }
-        let timestamp = |record: &NewRecord| record.timestamp.unwrap_or(now_ms);
-        let mut batches = SortedMap::new();
-        for (partition, records) in groups {
-            let mut builder = BatchBuilder::new(self.options.codec, timestamp(records[0]));
-            if let Some((id, epoch)) = self.producer {
-                let sequence = self.sequences.entry(partition).or_default();
-                builder = builder.producer(id, epoch, *sequence);
-                let count = i32::try_from(records.len()).unwrap_or(0);
-                *sequence = sequence.wrapping_add(count) & i32::MAX;
-            }
-            for record in &records {
-                let headers: Vec<_> =
-                    record.headers.iter().map(|(name, value)| (&name[..], value.as_deref())).collect();
-                let (key, value) = (record.key.as_deref(), record.value.as_deref());
-                builder = builder.record_with_nullable_headers(timestamp(record), key, value, &headers);
-            }
-            batches.insert(partition, (builder.build(), records.len()));
-        }
-        batches
-    }
-
-    /// Sends the batches to their leaders once, and removes the acknowledged batches.
-    async fn send(
-        &mut self,
-        session: &mut Session,
-        pending: &mut SortedMap<i32, Batch>,
-    ) -> Result<(), ClientError> {
-        for (leader, partitions) in self.leaders(session, pending.keys().copied().collect()).await? {
-            let data = partitions.iter().map(|partition| PartitionProduceData {
-                index: *partition,
-                records: pending.get(partition).map(|(batch, _)| Records::from(batch.clone())),
-            });
-            let topic = TopicProduceData {
-                name: self.topic.as_str().into(),
-                partition_data: data.collect(),
-                ..TopicProduceData::default()
-            };
-            let acks = match self.options.acks {
-                Acks::All => -1,
-                Acks::Leader => 1,
-                Acks::None => 0,
-            };
-            let request = ProduceRequest {
-                transactional_id: None,
-                acks,
-                timeout_ms: TIMEOUT_MS,
-                topic_data: vec![topic],
-            };
+        let received = async {
             let broker = session.broker(leader).await?;
-            if acks == 0 {
-                // With acks=0 the broker sends no response.
-                broker.send_request(api::PRODUCE, &request).await?;
-                partitions.iter().for_each(|partition| self.confirm(pending, *partition, None));
-                continue;
+            let response: ProduceResponse = broker.receive_response(api::PRODUCE).await?;
+            for refusal in self.outbox.take_response(&response) {
+                let (subject, message) =
+                    (format!("{}-{}", self.topic, refusal.index), refusal.error_message.as_deref());
+                self.errors.push(broker.refused(api::PRODUCE, &subject, refusal.error_code, message));
             }
-            let answer: ProduceResponse = broker.call(api::PRODUCE, &request).await?;
-            let mut refused = None;
-            for result in answer.responses.iter().flat_map(|topic| &topic.partition_responses) {
-                let is_repeated = result.error_code == ErrorCode::DuplicateSequenceNumber.code();
-                if result.error_code == 0 || is_repeated {
-                    let offset = Some(result.base_offset).filter(|offset| *offset >= 0);
-                    self.confirm(pending, result.index, offset);
-                } else {
-                    let subject = format!("{}-{}", self.topic, result.index);
-                    let message = result.error_message.as_deref();
-                    refused = Some(broker.refused(api::PRODUCE, &subject, result.error_code, message));
-                }
-            }
-            refused.map_or(Ok(()), Err)?;
+            Ok(())
+        };
+        if let Err(error) = received.await {
+            self.silent.insert(leader);
+            self.errors.push(error);
+            self.outbox.take_silence();
+        }
+    }
+
+    /// Learns all leaders. Only the partition that is next must have one.
+    async fn find_leader(&mut self, session: &mut Session, partition: usize) -> Result<(), ClientError> {
+        let topic = session.topic(&self.topic).await?;
+        self.outbox.learn_leaders(&topic);
+        let index = i32::try_from(partition).unwrap_or(i32::MAX);
+        if !topic.partitions.iter().any(|it| it.partition_index == index && it.leader_id >= 0) {
+            // This lookup fails with the reason, unless the partition has just got a leader.
+            session.leaders(&[(self.topic.clone(), index)]).await?;
         }
         Ok(())
     }
 
-    /// Groups partitions by their leaders. Requests metadata only for partitions whose leader isn't cached.
-    async fn leaders(
-        &mut self,
-        session: &mut Session,
-        partitions: Vec<i32>,
-    ) -> Result<SortedMap<i32, Vec<i32>>, ClientError> {
-        let unknown = partitions.iter().filter(|partition| !self.leaders.contains_key(partition));
-        let unknown: Vec<Place> = unknown.map(|partition| (self.topic.clone(), *partition)).collect();
-        if !unknown.is_empty() {
-            for (leader, places) in session.leaders(&unknown).await? {
-                self.leaders.extend(places.iter().map(|(_, partition)| (*partition, leader)));
-            }
+    /// Waits for the requests in flight, and prepares another attempt if the errors and the time allow one.
+    async fn recover(&mut self, session: &mut Session, until: Duration) -> Result<(), ClientError> {
+        while let Some(leader) = self.outbox.awaited() {
+            self.receive(session, leader).await;
         }
-        let mut by_leader: SortedMap<i32, Vec<i32>> = SortedMap::new();
-        for partition in partitions {
-            by_leader.entry(self.leaders[&partition]).or_default().push(partition);
+        let (mut errors, until) = (std::mem::take(&mut self.errors).into_iter(), self.outbox.retry(until));
+        if let Some(error) = errors.find(|error| !may_retry(error, self.acks) || !session.is_before(until)) {
+            return Err(error);
         }
-        Ok(by_leader)
+        session.disconnect();
+        self.silent.clear();
+        self.unconfirmed.clear();
+        session.pause().await;
+        Ok(())
     }
 
-    fn confirm(&mut self, pending: &mut SortedMap<i32, Batch>, partition: i32, offset: Option<i64>) {
-        let Some((_, count)) = pending.remove(&partition) else { return };
-        let written = self.written.entry(partition).or_default();
-        written.records += count;
-        written.first = written.first.or(offset);
-        let last = offset.map(|offset| offset + i64::try_from(count).unwrap_or(0) - 1);
-        written.last = last.or(written.last);
-    }
-
-    /// With `acks=0`, waits until the brokers have read all requests: they answer a connection's requests in order.
-    pub(super) async fn finish(&self, session: &mut Session) -> Result<(), ClientError> {
-        if self.options.acks == Acks::None {
-            let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
-            for leader in self.leaders.values().collect::<SortedSet<_>>() {
-                session.broker(*leader).await?.call::<MetadataResponse>(api::METADATA, &request).await?;
-            }
+    /// Waits until all batches are confirmed. With `acks=0`, waits until the brokers have read all requests: they answer a
+    /// connection's requests in order.
+    pub(super) async fn finish(&mut self, session: &mut Session) -> Result<(), ClientError> {
+        while !self.is_idle() {
+            self.step(session).await?;
+        }
+        let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+        for leader in &self.unconfirmed {
+            session.broker(*leader).await?.call::<MetadataResponse>(api::METADATA, &request).await?;
         }
         Ok(())
     }

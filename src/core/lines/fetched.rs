@@ -3,20 +3,32 @@
 
 use ringlog_admin::AbortedTransactions;
 use ringlog_wire::batch::{BatchMeta, RecordView, iter_batches, visit_records};
+use std::ops::Range;
 
 /// The magic byte of record format v2, which Apache Kafka has used since version 0.11.
 const FORMAT: i8 = 2;
 
-pub(crate) fn unreadable(meta: &BatchMeta, why: impl std::fmt::Display) -> String {
+#[must_use]
+pub fn unreadable(meta: &BatchMeta, why: &dyn std::fmt::Display) -> String {
     format!("the batch at offset {} can't be read: {why}", meta.base_offset)
 }
 
 /// Checks the format and the checksum of a batch.
-pub(crate) fn check(meta: &BatchMeta, batch: &[u8]) -> Result<(), String> {
+///
+/// # Errors
+/// What is wrong with the batch.
+pub fn check(meta: &BatchMeta, batch: &[u8]) -> Result<(), String> {
     if meta.magic != FORMAT {
-        return Err(unreadable(meta, "its format is older than Apache Kafka 0.11"));
+        return Err(unreadable(meta, &"its format is older than Apache Kafka 0.11"));
     }
-    if meta.crc_fits(batch) { Ok(()) } else { Err(unreadable(meta, "its checksum is wrong")) }
+    if meta.crc_fits(batch) { Ok(()) } else { Err(unreadable(meta, &"its checksum is wrong")) }
+}
+
+/// The offsets of the whole batches in a response. `None` if it has none.
+#[must_use]
+pub fn offsets(bytes: &[u8]) -> Option<Range<i64>> {
+    let ranges = iter_batches(bytes).map(|(_, meta)| meta.base_offset..meta.last_offset().saturating_add(1));
+    ranges.reduce(|all, next| all.start..all.end.max(next.end))
 }
 
 /// Calls `each` with the records from offset `from` on, until it returns false. Returns the offset after the last
@@ -24,11 +36,11 @@ pub(crate) fn check(meta: &BatchMeta, batch: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// What is wrong with a batch.
-pub(crate) fn read(
+pub fn read(
     bytes: &[u8],
     from: i64,
     aborted: &mut AbortedTransactions,
-    each: &mut impl FnMut(&RecordView<'_>) -> bool,
+    each: &mut dyn FnMut(&RecordView<'_>) -> bool,
 ) -> Result<i64, String> {
     let mut next = from;
     for (at, meta) in iter_batches(bytes) {
@@ -45,7 +57,7 @@ pub(crate) fn read(
                 next = next.max(record.offset.saturating_add(1));
             }
         });
-        visited.map_err(|error| unreadable(&meta, error))?;
+        visited.map_err(|error| unreadable(&meta, &error))?;
         if !goes_on {
             return Ok(next);
         }
