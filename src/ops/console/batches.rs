@@ -5,10 +5,9 @@ use super::schemas::{self, Pending};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringlog_admin::AbortedTransactions;
+use ringlog_lines::{RecordSearch, sizes};
 use ringlog_schemas::{RecordDecoder, RecordPart};
-use ringlog_wire::batch::{
-    Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, visit_record_starts, window_bytes,
-};
+use ringlog_wire::batch::{Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, window_bytes};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -83,12 +82,6 @@ fn escape_bytes(byte: u8) -> usize {
     }
 }
 
-/// The true sizes of a record's key and value.
-fn sizes(record: &RecordView<'_>) -> Cut {
-    let bytes = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
-    record.cut.unwrap_or(Cut { key_bytes: bytes(record.key), value_bytes: bytes(record.value) })
-}
-
 /// The result of decoding fetched batches.
 #[derive(Debug, Default)]
 pub(crate) struct Decoded {
@@ -153,26 +146,19 @@ impl Wanted<'_> {
         self.key.is_some() || self.value.is_some()
     }
 
-    /// A text may be in the bytes of a key or value, or in the JSON that its schema makes of them.
+    /// A text that the bytes of a key or value lack may be in the JSON that its schema makes of them.
     fn includes(
         &self,
         record: &RecordView<'_>,
-        mut decoder: Option<&mut RecordDecoder<'_>>,
+        [in_key, in_value]: [bool; 2],
+        decoder: &mut RecordDecoder<'_>,
         decoded: &mut Decoded,
     ) -> bool {
-        let mut has = |part, bytes: Option<&[u8]>, text: Option<&str>| {
-            let Some(text) = text else { return true };
-            bytes.is_some_and(|bytes| contains(bytes, text.as_bytes()))
-                || decoder.as_mut().is_some_and(|it| schemas::contains(it, record, part, text, decoded))
+        let mut has = |part, text: Option<&str>| {
+            text.is_none_or(|it| schemas::contains(decoder, record, part, it, decoded))
         };
-        (self.from..self.to).contains(&record.offset)
-            && has(RecordPart::Key, record.key, self.key)
-            && has(RecordPart::Value, record.value, self.value)
+        (in_key || has(RecordPart::Key, self.key)) && (in_value || has(RecordPart::Value, self.value))
     }
-}
-
-fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    part.is_empty() || bytes.windows(part.len()).any(|window| window[0] == part[0] && window == part)
 }
 
 /// The most memory that `decode` takes with these batches: the batches, a decoder's window, the copy of one record, and
@@ -193,6 +179,7 @@ pub(crate) fn decode(
 ) -> Decoded {
     let mut decoded = Decoded::default();
     let mut aborted = AbortedTransactions::of_response(aborted);
+    let search = RecordSearch::new(wanted.key, wanted.value, wanted.from..wanted.to, RECORD_BYTES_MAX);
     for (position, meta) in iter_batches(records) {
         if decoded.scanned_bytes > wanted.scanned_bytes_max {
             break;
@@ -211,31 +198,27 @@ pub(crate) fn decode(
             }
             continue;
         }
-        let codec = meta
-            .codec()
-            .filter(|codec| *codec != Codec::None)
-            .map(|codec| format!("{codec:?}").to_lowercase());
-        let visited = visit_record_starts(batch, RECORD_BYTES_MAX, |record| {
-            // Empty records cost time too.
-            decoded.scanned_bytes += 16 + sizes(&record).key_bytes + sizes(&record).value_bytes;
+        let (effort, visited) = search.visit(batch, decoder.is_some(), &mut |record, found| {
             if wanted.is_export && is_aborted
-                || !wanted.includes(&record, decoder.as_deref_mut(), &mut decoded)
+                || decoder.as_mut().is_some_and(|it| !wanted.includes(record, found, it, &mut decoded))
             {
                 return;
             }
             decoded.add(record.offset, wanted, || {
                 let mut json =
-                    if wanted.is_export { exported(&record) } else { displayed(wanted.topic, &record) };
+                    if wanted.is_export { exported(record) } else { displayed(wanted.topic, record) };
                 if !wanted.is_export {
                     json["aborted"] = is_aborted.into();
                     json["transactional"] = meta.is_transactional().into();
-                    json["codec"] = codec.as_deref().into();
+                    let codec = meta.codec().filter(|codec| *codec != Codec::None);
+                    json["codec"] = codec.map(|codec| format!("{codec:?}").to_lowercase()).into();
                 }
                 let pending =
-                    if decoder.is_some() && !wanted.is_export { Pending::of(&record) } else { Vec::new() };
+                    if decoder.is_some() && !wanted.is_export { Pending::of(record) } else { Vec::new() };
                 Message::new(record.timestamp, wanted.partition, record.offset, json).with_pending(pending)
             });
         });
+        decoded.scanned_bytes += effort;
         if let Err(error) = visited {
             let offset = meta.last_offset().clamp(wanted.from, wanted.to - 1);
             let json = json!({ "problem": format!("This batch can't be decoded: {error}") });

@@ -9,11 +9,13 @@ use super::schemas;
 use super::topic::{by_leader, find, known_offsets};
 use super::unread::{Ranges, Unread, cursor, parse_cursor};
 use futures_lite::future::block_on;
+use ringlog_admin::Place;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::Isolation::ReadCommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_base::memory::{Pool, WorkMemory, poll_for_memory};
 use ringlog_base::{Order, SortedMap};
+use ringlog_lines::fetched;
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
@@ -29,7 +31,7 @@ const MESSAGES_DEFAULT: usize = 50;
 /// The number of offsets with which a search begins to read a partition backwards.
 const SEARCH_CHUNK: i64 = 10_000;
 
-/// Maximum length of a text to search for. Comparing takes time in proportion to it.
+/// Maximum length of a text to search for.
 const TEXT_BYTES_MAX: usize = 256;
 
 /// The maximum number of fetches per broker, and the time after which no fetch begins. These limits end a request
@@ -46,6 +48,22 @@ const SCANNED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The minimum share of one partition in a fetch, in bytes.
 const SHARE_BYTES_MIN: i32 = 64 * 1024;
+
+/// The fewest partitions for which a fetch asks, if that many are unread.
+const WIDTH_MIN: usize = 64;
+
+/// A search whose first records had too few matches continues with fetches that are this many times as large. Each fetch
+/// waits up to 5 ms for a shard's tick, and the search gets through about this many megabytes in that time.
+const SEARCH_SCALE: i32 = 8;
+
+/// The partitions that a broker leads.
+struct Led {
+    leader: i32,
+    places: Vec<Place>,
+    /// For how many partitions the next fetch asks. The first ones fill the response, so asking for all of them would only
+    /// cost time.
+    width: usize,
+}
 
 /// A request for a topic's messages, and what it has found so far.
 struct Search<'a> {
@@ -89,11 +107,14 @@ pub(crate) fn read(
     search.find_ranges(cluster, query)?;
     let (before, begun) = (search.unread(), Instant::now());
     search.decoder.iter_mut().for_each(|decoder| decoder.set_deadline(begun + DECODING_TIME_MAX));
+    let led = |(leader, places)| Led { leader, places, width: usize::MAX };
+    let mut brokers = Vec::from_iter(by_leader(&search.topic).into_iter().map(led));
     for _ in 0..ROUNDS_MAX {
         if search.is_done() || begun.elapsed() > TIME_MAX {
             break;
         }
-        search.read_some(cluster, pool);
+        let scale = if search.wanted.is_search() && search.unread() < before { SEARCH_SCALE } else { 1 };
+        search.read_some(cluster, pool, &mut brokers, scale);
     }
     // A problem would end an export, which asks again by itself.
     let is_stalled = !search.is_done() && search.scanned_bytes == 0 && search.throttle_ms == 0;
@@ -200,17 +221,22 @@ impl Search<'_> {
 
     /// Fetches once from every broker that leads a partition with unread offsets. One broker is asked at a time, because
     /// each response has a first batch of any size.
-    fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>) {
-        for (leader, places) in by_leader(&self.topic) {
+    fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>, brokers: &mut [Led], scale: i32) {
+        for Led { leader, places, width } in brokers {
             let share = FETCH_BYTES / i32::try_from(places.len().max(1)).unwrap_or(i32::MAX);
-            let positions = SortedMap::from_iter(places.into_iter().filter_map(|place| {
+            let positions = places.iter().filter_map(|place| {
                 let unread = self.ranges.get(&place.1).filter(|unread| is_due(unread))?;
-                (self.scanned_bytes <= SCANNED_BYTES_MAX).then_some((place, unread.next))
-            }));
+                (self.scanned_bytes <= SCANNED_BYTES_MAX).then(|| (place.clone(), unread.next))
+            });
+            let positions = SortedMap::from_iter(positions.take(*width));
             // The page shows a failure at once, beside the messages of the other partitions.
-            let conf = consumer_conf(ReadCommitted, share.max(SHARE_BYTES_MIN));
-            let mut consumer = Consumer::new(ConsumerConf { failure_max: Duration::ZERO, ..conf });
-            let results = block_on(consumer.poll(&mut Reading::begin(cluster, Some(leader)), &positions));
+            let conf = consumer_conf(ReadCommitted, scale * share.max(SHARE_BYTES_MIN));
+            let bytes_max = scale * conf.bytes_max;
+            let mut consumer = Consumer::new(ConsumerConf { bytes_max, failure_max: Duration::ZERO, ..conf });
+            let results = block_on(consumer.poll(&mut Reading::begin(cluster, Some(*leader)), &positions));
+            let answered =
+                results.last().and_then(|(last, _)| positions.keys().position(|place| place == last));
+            *width = answered.map_or(usize::MAX, |last| (2 * (last + 1)).max(WIDTH_MIN));
             self.throttle_ms =
                 self.throttle_ms.max(consumer.throttle().as_millis().try_into().unwrap_or(i32::MAX));
             for ((_, partition), found) in results {
@@ -240,6 +266,13 @@ impl Search<'_> {
         let Some(unread) = self.ranges.get_mut(&partition).filter(|unread| is_due(unread)) else { return };
         // A fetch returns whole batches. What the first one has before `next` needn't be fetched again.
         let from = if self.wanted.is_search() || self.wanted.is_export { unread.begin } else { unread.next };
+        // When reading backwards, batches that stop short of the end are fetched again later, and only then decoded.
+        if let Some(short) = fetched::offsets(batches).filter(|it| self.wanted.newest && it.end < unread.end)
+        {
+            unread.go_back(&short, from);
+            self.scanned_bytes += batches.len();
+            return;
+        }
         let scanned_bytes_max = SCANNED_BYTES_MAX.saturating_sub(self.scanned_bytes);
         let wanted = Wanted { partition, from, to: unread.end, scanned_bytes_max, ..self.wanted };
         let decoded = decode(batches, aborted, self.decoder.as_mut(), &wanted);
