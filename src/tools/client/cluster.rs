@@ -107,8 +107,7 @@ impl ClusterClient {
 
     /// Requests the metadata of these topics, or of all with `None`, and remembers the brokers.
     pub async fn metadata(&mut self, names: Option<&[String]>) -> Result<MetadataResponse, ClientError> {
-        let lookup = topics::metadata(names);
-        let answer = lookup.read(&self.look_up(&lookup.request).await?)?;
+        let answer = decode_metadata(&self.look_up(&topics::metadata(names).request).await?)?;
         self.pool.learn(topology::addresses(&answer));
         Ok(answer)
     }
@@ -326,6 +325,12 @@ impl Transport for ClusterClient {
         }
         retries
     }
+}
+
+/// A function of its own is compiled in this package, which the quick start optimizes. There may be thousands of topics.
+#[inline(never)]
+fn decode_metadata(reply: &Reply) -> Result<MetadataResponse, ClientError> {
+    Ok(reply.decode()?)
 }
 
 async fn ask_and_close(mut connection: BrokerConnection, request: &Request) -> Result<Reply, ClientError> {

@@ -142,7 +142,8 @@ pub fn run(task: Task) -> Result<(), Vec<String>> {
     let flags = task.brokers().clone();
     let signals = matches!(&task, Task::Consume(consume) if consume.is_member());
     let report = in_session(&flags, signals, async move |session| perform(session, &task).await)?;
-    finish(&report, flags.json)
+    // The process ends now, and freeing a long table would take as long as printing it.
+    finish(&std::mem::ManuallyDrop::new(report), flags.json)
 }
 
 /// Prints a report, and returns its problems.

@@ -122,23 +122,25 @@ fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: b
     let columns =
         &["topic", "partitions", "replicas", "under-replicated", "offline", "in store", "copied by mirror"];
     let mut table = Table::new("topics", columns);
-    for topic in topics.iter().filter(|topic| internal || !topic.is_internal) {
-        let count =
-            |is: fn(&ringlog_wire::generated::metadata_response::MetadataResponsePartition) -> bool| {
-                Cell::from(topic.partitions.iter().filter(|partition| is(partition)).count())
-            };
-        let name = topic.name.as_deref().unwrap_or_default();
+    let listed = topics.iter().filter(|topic| internal || !topic.is_internal);
+    let mut named = Vec::from_iter(listed.map(|topic| (topic.name.as_deref().unwrap_or_default(), topic)));
+    named.order_by(|one, other| one.0.cmp(other.0));
+    for (name, topic) in named {
+        let (mut under_replicated, mut offline) = (0, 0);
+        for partition in &topic.partitions {
+            under_replicated += i64::from(partition.isr_nodes.len() < partition.replica_nodes.len());
+            offline += i64::from(partition.leader_id < 0);
+        }
         table.row([
             name.into(),
             topic.partitions.len().into(),
             topic.partitions.first().map(|partition| partition.replica_nodes.len()).into(),
-            count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
-            count(|partition| partition.leader_id < 0),
+            under_replicated.into(),
+            offline.into(),
             storage.bytes(name).map(Cell::Bytes).into(),
             storage.mirror(name).into(),
         ]);
     }
-    table.rows.sort_by_cached_key(|row| row[0].to_string());
     table.without_empty_end(2)
 }
 
