@@ -1,7 +1,13 @@
 """Writes the record of a run: README.md with its tables, and ratios.json."""
 import json
+import os
+import pathlib
+import platform
+import subprocess
+import sys
 
 from lib import trend
+from lib.peers import ROOT
 
 UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "MB/s", "p50_us": "p50, µs",
          "p99_us": "p99, µs", "p999_us": "p99.9, µs", "cpu_s_per_GB": "CPU s per GB", "rss_MB": "RSS, MB",
@@ -24,6 +30,37 @@ UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "
          "one_MB_s": "reading one of them, MB/s", "used_MB": "used disk space, MB",
          "used_max_MB": "used disk space at most, MB", "retained_MB": "retained, MB",
          "used_per_retained": "used / retained"}
+
+
+def output(*command):
+    return subprocess.run(list(map(str, command)), cwd=ROOT, capture_output=True, text=True).stdout.strip()
+
+
+def repeatable(words):
+    """The arguments that repeat this measurement on another machine. Folders are left out, because they only exist
+    here."""
+    found, words = [], iter(words)
+    for word in words:
+        if word in ("--work", "--out"):
+            next(words, None)
+        elif word in ("--before", "--program"):
+            found += [word, pathlib.Path(next(words)).name]
+        elif word != "--built" and not word.startswith(("--work=", "--out=")):
+            found.append(word)
+    return found
+
+
+def origin(script):
+    """The commit, the machine, and the command line of this measurement."""
+    models = (line.split(":")[1].strip() for line in open("/proc/cpuinfo") if line.startswith("model name"))
+    changes = "+changes" if output("git", "status", "--porcelain", "-uno") else ""
+    return {"commit": output("git", "rev-parse", "--short", "HEAD") + changes, "processor": next(models, ""),
+            "processors": os.cpu_count(), "kernel": platform.release(), "command": " ".join([script, *repeatable(sys.argv[1:])])}
+
+
+def kafka_version():
+    jars = sorted((ROOT / "target/clients/java/broker").glob("kafka_*.jar"))
+    return f"Apache Kafka {jars[0].stem.split('-')[-1] if jars else ''}, {output('java', '--version').splitlines()[0]}"
 
 
 def shown(value):
