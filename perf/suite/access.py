@@ -73,7 +73,7 @@ def logins(bench: Bench, count: int) -> None:
                         log_in(connection, user)
                     expect("brokers", connection.broker_count(), 1)
 
-    new, same = USERS[:count // 2 + 1], USERS[:1] * count
+    new, same = USERS[:max(count // 2, 1)], USERS[:1] * count
     set_passwords(bench, new)
     visit("connect", same, 0)
     visit("connect with TLS", same, TLS)
@@ -116,4 +116,4 @@ def acls(bench: Bench, count: int) -> None:
     expect("deleted ACLs", sum(map(len, deleted)), count)
 
 
-CASES = [Case("logins", logins, 200, "clients"), Case("acls", acls, 10_000, "ACLs")]
+CASES = [Case("logins", logins, 200, "clients"), Case("acls", acls, 5000, "ACLs")]

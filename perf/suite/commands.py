@@ -117,14 +117,14 @@ def doctor(bench: Bench) -> None:
 
 without_kafka = partial(Case, start=Site.open)
 CASES = [
-    without_kafka("commands-text", partial(lines, label="text"), 300_000),
-    without_kafka("commands-json", partial(lines, label="JSON", form="json"), 300_000),
-    without_kafka("commands-gzip", partial(lines, label="gzip", codec="gzip"), 150_000),
-    without_kafka("commands-zstd", partial(lines, label="zstd", codec="zstd"), 300_000),
-    without_kafka("commands-500", partial(lines, label="keys, 500 partitions", form="keyed", partitions=500), 300_000),
-    without_kafka("console-search-4", partial(search, codec="none", partitions=4), 300_000),
-    without_kafka("console-search-500", partial(search, codec="zstd", partitions=500), 300_000),
-    without_kafka("console-export-4", partial(export, codec="none", partitions=4), 100_000),
-    without_kafka("console-export-500", partial(export, codec="zstd", partitions=500), 30_000),
-    without_kafka("overviews", overviews, 2000, "topics and groups"),
+    without_kafka("commands-text", partial(lines, label="text"), 200_000),
+    without_kafka("commands-json", partial(lines, label="JSON", form="json"), 200_000),
+    without_kafka("commands-gzip", partial(lines, label="gzip", codec="gzip"), 100_000),
+    without_kafka("commands-zstd", partial(lines, label="zstd", codec="zstd"), 200_000),
+    without_kafka("commands-500", partial(lines, label="keys, 500 partitions", form="keyed", partitions=500), 200_000),
+    without_kafka("console-search-4", partial(search, codec="none", partitions=4), 200_000),
+    without_kafka("console-search-500", partial(search, codec="zstd", partitions=500), 200_000),
+    without_kafka("console-export-4", partial(export, codec="none", partitions=4), 50_000),
+    without_kafka("console-export-500", partial(export, codec="zstd", partitions=500), 10_000),
+    without_kafka("overviews", overviews, 1000, "topics and groups"),
 ]

@@ -59,8 +59,8 @@ def move(bench: Bench, count: int, partitions: int) -> None:
 
 
 CASES = [
-    Case("mirror", mirror, 300_000, start=Site.open),
-    Case("move-1", partial(move, partitions=1), 200_000, "KiB", start=Site.pair),
-    Case("move-50", partial(move, partitions=50), 100_000, "KiB", start=Site.pair),
-    Case("tiering", tiering, 200_000, "KiB", start=Site.pair),
+    Case("mirror", mirror, 200_000, start=Site.open),
+    Case("move-1", partial(move, partitions=1), 100_000, "KiB", start=Site.pair),
+    Case("move-20", partial(move, partitions=20), 50_000, "KiB", start=Site.pair),
+    Case("tiering", tiering, 150_000, "KiB", start=Site.pair),
 ]

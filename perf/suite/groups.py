@@ -111,14 +111,14 @@ def queue(bench: Bench, count: int, label: str, words: str, is_one_at_a_time: bo
 
 
 CASES = [
-    Case("commits-1", partial(commits, partitions=1), 1500, "commits"),
-    Case("commits-100", partial(commits, partitions=100), 600, "commits"),
+    Case("commits-1", partial(commits, partitions=1), 1000, "commits"),
+    Case("commits-100", partial(commits, partitions=100), 400, "commits"),
     *(Case(f"rebalance-{it}", partial(rebalance, protocol=it), 100, "members") for it in ("classic", "consumer")),
-    Case("groups", many_groups, 2000, "groups"),
-    Case("queue-16", partial(queue, label="16 workers, 16 partitions", words="--partitions 16"), 500_000),
-    Case("queue-retries", partial(queue, label="zstd, a tenth released once", words="--release 10% --compression zstd"), 100_000),
+    Case("groups", many_groups, 1000, "groups"),
+    Case("queue-16", partial(queue, label="16 workers, 16 partitions", words="--partitions 16"), 300_000),
+    Case("queue-retries", partial(queue, label="zstd, a tenth released once", words="--release 10% --compression zstd"), 50_000),
     Case("queue-single", partial(queue, label="one worker, one record at a time", words="--workers 1 --poll-records 1 --batch 0",
-                                 is_one_at_a_time=True), 1000),
+                                 is_one_at_a_time=True), 500),
     Case("queue-by-key", partial(queue, label="order by key", words="--keys 'uniform 10k' --group-config share.order=key"),
-         200_000, start=Site.open),
+         100_000, start=Site.open),
 ]

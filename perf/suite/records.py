@@ -55,13 +55,13 @@ def idempotent(bench: Bench, count: int) -> None:
 
 
 def by_time(bench: Bench, count: int, codec: str, batch: int) -> None:
-    """Each record is a millisecond later than the one before. One in 300 is looked up."""
+    """Each record is a millisecond later than the one before. One in 400 is looked up."""
     topic, start_ms = bench.topic(), int(time.time() * 1000) - count
     producer = bench.producer(topic, {"compression.type": codec, "batch.num.messages": batch, "linger.ms": 1000})
     for number, (_, value) in enumerate(tools.events(count)):
         producer.produce(topic, value, timestamp=start_ms + number)
     producer.flush(PATIENCE)
-    wanted = random.Random(0).sample(range(count), count // 300 + 1)
+    wanted = random.Random(0).sample(range(count), max(count // 400, 1))
     with bench.timed(f"offsets by time, {codec}, batches of {batch:,}"):
         for offset in wanted:
             expect("offset", tools.offsets(bench.connection, topic, time=start_ms + offset), [offset])
@@ -115,18 +115,18 @@ def await_markers(bench: Bench, topic: str, offsets: int, partitions: int = 1) -
 
 
 CASES = [
-    Case("records-none", partial(round_trip, label="uncompressed"), 300_000),
-    *(Case(f"records-{it}", partial(round_trip, label=it, words=("-z", it)), 300_000) for it in CODECS),
+    Case("records-none", partial(round_trip, label="uncompressed"), 200_000),
+    *(Case(f"records-{it}", partial(round_trip, label=it, words=("-z", it)), 200_000) for it in CODECS),
     Case("records-small-batches", partial(round_trip, label="zstd, batches of 10", words=("-z", "zstd"),
-                                          settings={"batch.num.messages": 10}), 100_000),
-    Case("records-tls", encrypted, 300_000),
-    Case("records-headers", partial(round_trip, label="50 headers", words=HEADERS), 100_000),
-    Case("records-huge", huge, 30),
-    Case("records-idempotent", idempotent, 100_000),
-    *(Case(f"recompress-{it}", partial(recompressed, codec=it), 200_000) for it in CODECS),
-    Case("by-time-none", partial(by_time, codec="none", batch=100), 300_000),
-    Case("by-time-zstd", partial(by_time, codec="zstd", batch=2000), 300_000),
-    *(Case(f"compaction-{it}", partial(compacted, codec=it), 300_000) for it in ("none", "zstd")),
-    *(Case(f"transactions-{it}", partial(transactions, partitions=it), 150, "transactions") for it in (1, 20)),
-    Case("transactions-aborted", aborted, 300, "transactions"),
+                                          settings={"batch.num.messages": 10}), 50_000),
+    Case("records-tls", encrypted, 200_000),
+    Case("records-headers", partial(round_trip, label="50 headers", words=HEADERS), 50_000),
+    Case("records-huge", huge, 20),
+    Case("records-idempotent", idempotent, 50_000),
+    *(Case(f"recompress-{it}", partial(recompressed, codec=it), 150_000) for it in CODECS),
+    Case("by-time-none", partial(by_time, codec="none", batch=100), 200_000),
+    Case("by-time-zstd", partial(by_time, codec="zstd", batch=2000), 200_000),
+    *(Case(f"compaction-{it}", partial(compacted, codec=it), 200_000) for it in ("none", "zstd")),
+    *(Case(f"transactions-{it}", partial(transactions, partitions=it), 100, "transactions") for it in (1, 20)),
+    Case("transactions-aborted", aborted, 200, "transactions"),
 ]

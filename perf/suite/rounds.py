@@ -17,13 +17,24 @@ from suite.stand import MEMORY_BYTES, Site, Stand
 CASES = [case for module in (records, access, groups, topics, commands, copies) for case in module.CASES]
 
 
+class Failed(Exception):
+    """A case has had an error or a wrong result."""
+
+
+def is_interruption(error: BaseException | None) -> bool:
+    """Ctrl-C ends the brokers too, so the cleaning up then fails with an error of its own."""
+    return error is not None and (not isinstance(error, Exception) or is_interruption(error.__context__))
+
+
 def prime(site: Site, stand: Stand, scale: float) -> None:
     """Fills Ringlog's cache, whose pages are slow at their first use, and lets the JVM compile the path of records."""
     with contextlib.closing(Bench(site, stand, [])) as bench:
-        topic, count = bench.topic(), int(min(scale, 1) * MEMORY_BYTES / 1024 / len(stand.nodes) ** 2)
+        is_single = len(stand.nodes) == 1
+        topic, count = bench.topic(16), int(min(scale, 1) * MEMORY_BYTES / 1024 / (1 if is_single and not stand.is_kafka else 4))
         bench.fill(topic, count)
-        bench.read(topic, count, "-f", r"%o\n")
-        if len(stand.nodes) == 1:
+        if stand.is_kafka:
+            bench.read(topic, count, "-f", r"%o\n")
+        if is_single:
             groups.await_coordinators(bench)
 
 
@@ -36,19 +47,13 @@ def samples_of(case: Case, size: int, site: Site, stands: Sequence[Stand], optio
             raise Failed(f"{case.name}, {'Kafka' if stand.is_kafka else f'--shards {stand.side}'}: {error}") from error
         return [dataclasses.replace(sample, is_small=is_small) for sample in bench.samples]
 
-    for stand in stands:
-        end = time.monotonic() + options.warmup
-        run(stand, is_small=not stand.is_kafka)
-        while stand.is_kafka and time.monotonic() < end:
-            run(stand, is_small=False)
+    end = time.monotonic() + options.warmup
+    while stands[-1].is_kafka and time.monotonic() < end:
+        run(stands[-1], is_small=False)
     for stand in [*stands] * options.runs:
         # The small input only gives Ringlog's growth.
         for is_small in [False] if stand.is_kafka else [True, False]:
             yield from run(stand, is_small)
-
-
-class Failed(Exception):
-    """A case has had an error or a wrong result."""
 
 
 def measure(cases: Sequence[Case], site: Site, options: argparse.Namespace) -> tuple[list[Row], list[str]]:
@@ -57,16 +62,20 @@ def measure(cases: Sequence[Case], site: Site, options: argparse.Namespace) -> t
     for start in dict.fromkeys(case.start for case in cases):
         sides = [*options.shards, KAFKA] if options.peers and start is not Site.open else options.shards
         with contextlib.ExitStack() as stack:
+            began = time.monotonic()
             stands = [stack.enter_context(start(site, side)) for side in sides]
             for stand in stands:
                 prime(site, stand, options.scale)
+            print(f"the brokers have started: {time.monotonic() - began:.1f} s", flush=True)
             for case in (it for it in cases if it.start is start):
                 began, size = time.monotonic(), max(round(case.size * options.scale / STEP), 1) * STEP
                 try:
                     samples = list(samples_of(case, size, site, stands, options))
                     rows += report.rows_of(case.name, f"{size:,} {case.unit}", samples, options.shards)
                     print(f"{case.name}: {time.monotonic() - began:.1f} s", flush=True)
-                except Failed as failure:
+                except (Failed, KeyboardInterrupt, SystemExit) as failure:
+                    if is_interruption(failure):
+                        return sorted(rows, key=report.rank), [*failures, f"{case.name} and all later cases: interrupted"]
                     failures.append(str(failure))
                     print(f"FAILED: {failure}", flush=True)
     return sorted(rows, key=report.rank), failures

@@ -36,4 +36,4 @@ def many_topics(bench: Bench, count: int) -> None:
         bench.await_quiet(PATIENCE)
 
 
-CASES = [Case("topics", many_topics, 1500, "topics")]
+CASES = [Case("topics", many_topics, 1000, "topics")]
