@@ -111,8 +111,8 @@ def aligned(lines: Sequence[str]) -> list[str]:
 
 
 def legend(record: dict[str, Any]) -> str:
-    runs = "single runs" if record["runs"] == 1 else f"medians of {record['runs']} runs"
-    return (f"Each cell has the figures for {' / '.join(record['shards'])} shards, which are {runs}. A ratio is the peer's "
+    runs = "from single runs" if record["runs"] == 1 else f"the medians of {record['runs']} runs"
+    return (f"Each cell is for {' / '.join(record['shards'])} shards. The figures are {runs}. A ratio is the peer's "
             f"figure divided by Ringlog's. Bold: a ratio below 1, or a growth above {GROWTH_MAX}.")
 
 
