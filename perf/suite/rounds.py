@@ -58,7 +58,8 @@ def samples_of(case: Case, size: int, site: Site, stands: Sequence[Stand], optio
 
 def measure(cases: Sequence[Case], site: Site, options: argparse.Namespace) -> tuple[list[Row], list[str]]:
     """Returns the rows, the worst first, and the failures."""
-    rows, failures = [], []
+    rows: list[Row] = []
+    failures: list[str] = []
     for start in dict.fromkeys(case.start for case in cases):
         sides = [*options.shards, KAFKA] if options.peers and start is not Site.open else options.shards
         with contextlib.ExitStack() as stack:
