@@ -16,6 +16,15 @@ const SUSPECTS: [bool; 256] = {
     suspects
 };
 
+/// A record's line, as `ringlog consume --json` prints it.
+#[must_use]
+pub fn record_json(place: (&str, i32), record: &RecordView<'_>) -> Vec<u8> {
+    let bytes = place.0.len() + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+    let mut line = Vec::with_capacity(128 + bytes + bytes / 4);
+    put_record(&mut line, place, record, &Decodings::default());
+    line
+}
+
 pub(crate) fn put_record(
     out: &mut Vec<u8>,
     place: (&str, i32),

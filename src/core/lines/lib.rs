@@ -9,6 +9,7 @@
 //! | `fetched` | records in fetched batches, without those of aborted transactions |
 //! | `format` | records as text |
 //! | `json_output` | records as JSON |
+//! | `merge` | the records of several partitions in one order |
 //! | `search` | records with a text in their key or value |
 //! | `table` | aligned columns |
 
@@ -18,11 +19,14 @@ mod format;
 mod input;
 mod json_input;
 mod json_output;
+mod merge;
 mod search;
 mod table;
 
 pub use batcher::{BadLine, Batcher, BatcherConf, LineFormat, Placement};
 pub use format::{Decoding, Decodings, Printing, RecordFormat, Template, time_text};
 pub use input::{CHUNK_BYTES, Lines};
+pub use json_output::record_json;
+pub use merge::{RecordPlace, merged_order};
 pub use search::{RecordSearch, sizes};
 pub use table::TextTable;

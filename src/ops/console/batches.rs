@@ -2,10 +2,8 @@
 
 use super::formats::decode_internal;
 use super::schemas::{self, Pending};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ringlog_admin::AbortedTransactions;
-use ringlog_lines::{RecordSearch, sizes};
+use ringlog_lines::{RecordSearch, record_json, sizes};
 use ringlog_schemas::{RecordDecoder, RecordPart};
 use ringlog_wire::batch::{Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, window_bytes};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
@@ -43,6 +41,8 @@ pub(crate) struct Message {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     pub(crate) json: Value,
+    /// An exported record has its finished JSON here instead, because an export has many.
+    pub(crate) line: Vec<u8>,
     /// The key and the value, if they are still to be decoded with their schemas.
     pub(crate) pending: Vec<Pending>,
     /// The approximate memory that the message takes.
@@ -54,7 +54,14 @@ impl Message {
         (json["partition"], json["offset"], json["timestamp"]) =
             (partition.into(), offset.into(), timestamp.into());
         let bytes = memory(&json);
-        Message { timestamp, partition, offset, json, pending: Vec::new(), bytes }
+        Message { timestamp, partition, offset, json, line: Vec::new(), pending: Vec::new(), bytes }
+    }
+
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
+        match self.line.split_last() {
+            Some((_newline, line)) => out.extend_from_slice(line),
+            None => out.extend_from_slice(self.json.to_string().as_bytes()),
+        }
     }
 
     fn with_pending(self, pending: Vec<Pending>) -> Self {
@@ -65,11 +72,15 @@ impl Message {
 fn memory(json: &Value) -> usize {
     VALUE_BYTES
         + match json {
-            Value::String(text) => text.len() + text.bytes().map(escape_bytes).sum::<usize>(),
+            Value::String(text) => text_bytes(text),
             Value::Array(values) => values.iter().map(memory).sum(),
             Value::Object(fields) => fields.values().map(memory).sum(),
             _ => 0,
         }
+}
+
+fn text_bytes(text: &str) -> usize {
+    text.len() + text.bytes().map(escape_bytes).sum::<usize>()
 }
 
 /// The bytes that JSON adds for a byte of text.
@@ -87,7 +98,7 @@ fn escape_bytes(byte: u8) -> usize {
 pub(crate) struct Decoded {
     pub(crate) messages: VecDeque<Message>,
     /// The approximate memory that the decoded messages take, in bytes.
-    bytes: usize,
+    pub(crate) bytes: usize,
     /// The offset of the wanted record that would have come next, if there was no room for it.
     pub(crate) left_out: Option<i64>,
     /// The bytes of all keys and values, wanted or not.
@@ -100,8 +111,15 @@ pub(crate) struct Decoded {
 
 impl Decoded {
     /// Adds the message at an offset if there is room. The newest messages come last, so they displace older ones.
-    fn add(&mut self, offset: i64, wanted: &Wanted<'_>, message: impl FnOnce() -> Message) {
-        if !wanted.newest && (self.bytes > ANSWER_BYTES_MAX || self.messages.len() >= wanted.limit) {
+    fn add(
+        &mut self,
+        (offset, timestamp): (i64, i64),
+        wanted: &Wanted<'_>,
+        message: impl FnOnce() -> Message,
+    ) {
+        let is_full = self.bytes > ANSWER_BYTES_MAX || self.messages.len() >= wanted.limit;
+        let is_late = matches!(wanted.timestamp_max, Some(max) if timestamp > max);
+        if !wanted.newest && (is_full || is_late || self.left_out.is_some()) {
             self.left_out.get_or_insert(offset);
             return;
         }
@@ -135,6 +153,8 @@ pub(crate) struct Wanted<'a> {
     /// Maximum number of messages, taken from either the end or the start of the range.
     pub(crate) limit: usize,
     pub(crate) newest: bool,
+    /// When reading forwards: other partitions have filled the answer with messages up to this time.
+    pub(crate) timestamp_max: Option<i64>,
     /// Whether the records are for an export: whole, and without markers and aborted records.
     pub(crate) is_export: bool,
     /// Decoding ends with the batch that takes the decompressed keys and values beyond this size.
@@ -181,7 +201,7 @@ pub(crate) fn decode(
     let mut aborted = AbortedTransactions::of_response(aborted);
     let search = RecordSearch::new(wanted.key, wanted.value, wanted.from..wanted.to, RECORD_BYTES_MAX);
     for (position, meta) in iter_batches(records) {
-        if decoded.scanned_bytes > wanted.scanned_bytes_max {
+        if decoded.scanned_bytes > wanted.scanned_bytes_max || !wanted.newest && decoded.left_out.is_some() {
             break;
         }
         let batch = &records[position..position + meta.bytes];
@@ -194,7 +214,9 @@ pub(crate) fn decode(
         if meta.is_control() {
             let offset = meta.base_offset;
             if !wanted.is_search() && !wanted.is_export && offset >= wanted.from {
-                decoded.add(offset, wanted, || marker(batch, wanted.partition, offset, meta.max_timestamp));
+                decoded.add((offset, meta.max_timestamp), wanted, || {
+                    marker(batch, wanted.partition, offset, meta.max_timestamp)
+                });
             }
             continue;
         }
@@ -204,17 +226,16 @@ pub(crate) fn decode(
             {
                 return;
             }
-            decoded.add(record.offset, wanted, || {
-                let mut json =
-                    if wanted.is_export { exported(record) } else { displayed(wanted.topic, record) };
-                if !wanted.is_export {
-                    json["aborted"] = is_aborted.into();
-                    json["transactional"] = meta.is_transactional().into();
-                    let codec = meta.codec().filter(|codec| *codec != Codec::None);
-                    json["codec"] = codec.map(|codec| format!("{codec:?}").to_lowercase()).into();
+            decoded.add((record.offset, record.timestamp), wanted, || {
+                if wanted.is_export {
+                    return exported(wanted, record);
                 }
-                let pending =
-                    if decoder.is_some() && !wanted.is_export { Pending::of(record) } else { Vec::new() };
+                let mut json = displayed(wanted.topic, record);
+                json["aborted"] = is_aborted.into();
+                json["transactional"] = meta.is_transactional().into();
+                let codec = meta.codec().filter(|codec| *codec != Codec::None);
+                json["codec"] = codec.map(|codec| format!("{codec:?}").to_lowercase()).into();
+                let pending = if decoder.is_some() { Pending::of(record) } else { Vec::new() };
                 Message::new(record.timestamp, wanted.partition, record.offset, json).with_pending(pending)
             });
         });
@@ -222,7 +243,9 @@ pub(crate) fn decode(
         if let Err(error) = visited {
             let offset = meta.last_offset().clamp(wanted.from, wanted.to - 1);
             let json = json!({ "problem": format!("This batch can't be decoded: {error}") });
-            decoded.add(offset, wanted, || Message::new(meta.max_timestamp, wanted.partition, offset, json));
+            decoded.add((offset, meta.max_timestamp), wanted, || {
+                Message::new(meta.max_timestamp, wanted.partition, offset, json)
+            });
         }
     }
     decoded
@@ -257,29 +280,37 @@ fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
     })
 }
 
-/// The fields of a record as `ringlog consume --json` prints them.
-fn exported(record: &RecordView<'_>) -> Value {
-    let whole = |bytes: &[u8]| match std::str::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
-    };
-    let header = |(name, value): (_, Option<_>)| json!({ "name": whole(name), "value": value.map(whole) });
-    if record.headers.count() > EXPORTED_HEADERS_MAX {
-        return json!({ "problem": format!("This record has more than {EXPORTED_HEADERS_MAX} headers.") });
-    }
+/// A record as `ringlog consume --json` prints it.
+fn exported(wanted: &Wanted<'_>, record: &RecordView<'_>) -> Message {
+    let (RecordView { timestamp, offset, .. }, partition) = (*record, wanted.partition);
+    let problem = |text: &str| Message::new(timestamp, partition, offset, json!({ "problem": text }));
     let Cut { key_bytes, value_bytes } = sizes(record);
-    let header_bytes = record.headers.map(|(name, value)| name.len() + value.map_or(0, <[u8]>::len));
-    let fits =
-        record.cut.is_none() && key_bytes + value_bytes + header_bytes.sum::<usize>() <= RECORD_BYTES_MAX;
-    let json = fits.then(|| {
-        json!({
-            "key": record.key.map(whole), "value": record.value.map(whole),
-            "headers": record.headers.map(header).collect::<Vec<_>>(),
-        })
-    });
-    json.filter(|json| memory(json) <= EXPORTED_BYTES_MAX).unwrap_or_else(|| {
-        json!({ "problem": "This record is too large for the console. Export it with `ringlog consume --json`." })
-    })
+    let (mut headers, mut bytes) = (0, key_bytes + value_bytes);
+    for (name, value) in record.headers {
+        (headers, bytes) = (headers + 1, bytes + name.len() + value.map_or(0, <[u8]>::len));
+    }
+    if headers > EXPORTED_HEADERS_MAX {
+        return problem(&format!("This record has more than {EXPORTED_HEADERS_MAX} headers."));
+    }
+    // A byte takes at most six in JSON.
+    let may_be_large = bytes > EXPORTED_BYTES_MAX / 6;
+    if record.cut.is_some()
+        || bytes > RECORD_BYTES_MAX
+        || may_be_large && json_bytes(record) > EXPORTED_BYTES_MAX
+    {
+        return problem("This record is too large for the console. Export it with `ringlog consume --json`.");
+    }
+    let line = record_json((wanted.topic, partition), record);
+    let bytes = size_of::<Message>() + line.capacity();
+    Message { timestamp, partition, offset, json: Value::Null, line, pending: Vec::new(), bytes }
+}
+
+/// About the size of a record's key, value and headers in JSON.
+fn json_bytes(record: &RecordView<'_>) -> usize {
+    let parts =
+        record.headers.flat_map(|(name, value)| [Some(name), value]).chain([record.key, record.value]);
+    let size = |bytes: &[u8]| std::str::from_utf8(bytes).map_or(bytes.len() / 3 * 4, text_bytes);
+    parts.flatten().map(size).sum()
 }
 
 /// Builds the message for a commit or abort marker. Markers are shown because each takes up an offset.
@@ -328,6 +359,7 @@ mod tests {
         value: None,
         limit: 100_000,
         newest: false,
+        timestamp_max: None,
         is_export: false,
         scanned_bytes_max: usize::MAX,
     };
@@ -421,13 +453,11 @@ mod tests {
         let batch = BatchBuilder::new(Codec::None, 5);
         let batch = batch.record_with_headers(5, None, Some(long.as_bytes()), &[(b"b", b"\xff")]).build();
         let expected = json!({
-            "partition": 3, "offset": 0, "timestamp": 5, "key": null, "value": long,
+            "topic": "t", "partition": 3, "offset": 0, "timestamp": 5, "key": null, "value": long,
             "headers": [{ "name": "b", "value": { "base64": "/w==" } }],
         });
-        assert_eq!(
-            decode(&batch, &[], None, &Wanted { is_export: true, ..WANTED }).messages[0].json,
-            expected
-        );
+        let line = &decode(&batch, &[], None, &Wanted { is_export: true, ..WANTED }).messages[0].line;
+        assert_eq!(serde_json::from_slice::<Value>(line).unwrap(), expected);
     }
 
     #[test]
@@ -441,6 +471,6 @@ mod tests {
         }
         assert_eq!(decoded(Codec::Zstd, 17 << 20, false).json["value"]["bytes"], 17 << 20);
         let zeros = decoded(Codec::Zstd, 10_000, true);
-        assert!(zeros.bytes >= zeros.json.to_string().len());
+        assert!(zeros.bytes >= zeros.line.len() && zeros.line.len() > 60_000);
     }
 }

@@ -99,7 +99,8 @@ impl Console {
             "topic" => topic::describe(&cluster, query),
             "messages" => {
                 let mut schemas = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-                return Some(answer(messages::read(&cluster, query, &self.work_memory, schemas.as_mut())));
+                let messages = messages::read(&cluster, query, &self.work_memory, schemas.as_mut());
+                return Some(messages.map_or_else(|problem| answer(Err(problem)), Page::json));
             }
             "groups" => groups::list(&cluster, sight),
             "group" => groups::describe(&cluster, query, sight),

@@ -13,19 +13,19 @@ use ringlog_admin::Place;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::Isolation::ReadCommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
+use ringlog_base::SortedMap;
 use ringlog_base::memory::{Pool, WorkMemory, poll_for_memory};
-use ringlog_base::{Order, SortedMap};
-use ringlog_lines::fetched;
+use ringlog_lines::{RecordPlace, fetched, merged_order};
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 500;
-const EXPORTED_MAX: usize = 5000;
+const EXPORTED_MAX: usize = 20_000;
 const MESSAGES_DEFAULT: usize = 50;
 
 /// The number of offsets with which a search begins to read a partition backwards.
@@ -52,7 +52,7 @@ const SHARE_BYTES_MIN: i32 = 64 * 1024;
 /// The fewest partitions for which a fetch asks, if that many are unread.
 const WIDTH_MIN: usize = 64;
 
-/// A search whose first records had too few matches continues with fetches that are this many times as large. Each fetch
+/// An export, or a search whose first records had too few matches, continues with fetches that are this many times as large. Each fetch
 /// waits up to 5 ms for a shard's tick, and the search gets through about this many megabytes in that time.
 const SEARCH_SCALE: i32 = 8;
 
@@ -73,6 +73,8 @@ struct Search<'a> {
     decoder: Option<RecordDecoder<'a>>,
     ranges: Ranges,
     messages: Vec<Message>,
+    /// The memory of the messages.
+    bytes: usize,
     scanned_bytes: usize,
     /// Whether a key or value that seems to have a schema was searched only as bytes.
     has_undecoded: bool,
@@ -87,7 +89,7 @@ pub(crate) fn read(
     query: &Query,
     pool: &Arc<Pool>,
     registry: Option<&mut SchemaRegistry>,
-) -> Result<Value, Problem> {
+) -> Result<String, Problem> {
     let wanted = wanted(query)?;
     let mut topic = find(cluster, wanted.topic)?;
     if let Some(partition) = query.number("partition")? {
@@ -99,6 +101,7 @@ pub(crate) fn read(
         decoder: registry.map(SchemaRegistry::decoder),
         ranges: Ranges::new(),
         messages: Vec::new(),
+        bytes: 0,
         scanned_bytes: 0,
         has_undecoded: false,
         problem: None,
@@ -113,9 +116,11 @@ pub(crate) fn read(
         if search.is_done() || begun.elapsed() > TIME_MAX {
             break;
         }
-        let scale = if search.wanted.is_search() && search.unread() < before { SEARCH_SCALE } else { 1 };
+        let is_long = search.wanted.is_search() || search.wanted.is_export;
+        let scale = if is_long && search.unread() < before { SEARCH_SCALE } else { 1 };
         search.read_some(cluster, pool, &mut brokers, scale);
     }
+    search.cut();
     // A problem would end an export, which asks again by itself.
     let is_stalled = !search.is_done() && search.scanned_bytes == 0 && search.throttle_ms == 0;
     if is_stalled && search.unread() == before && !search.wanted.is_export {
@@ -288,8 +293,15 @@ impl Search<'_> {
         if let Some(offset) = decoded.left_out {
             unread.pause_at(offset, chunk);
         }
+        self.bytes += decoded.bytes;
         self.messages.extend(decoded.messages);
-        self.cut();
+        // An export has too many messages to sort them after each partition.
+        if !wanted.is_export
+            || self.messages.len() >= 2 * wanted.limit
+            || self.bytes > ANSWER_BYTES_MAX / 2 * 3
+        {
+            self.cut();
+        }
     }
 
     /// Sorts the messages and keeps the wanted number. The others become unread again.
@@ -304,7 +316,11 @@ impl Search<'_> {
             has_room
         };
         let kept = self.messages.iter().take(limit).take_while(has_room).count();
+        if kept < self.messages.len() {
+            self.wanted.timestamp_max = self.messages[..kept].iter().map(|it| it.timestamp).max();
+        }
         for message in self.messages.drain(kept..).rev() {
+            self.bytes -= message.bytes;
             self.ranges.entry(message.partition).and_modify(|unread| unread.pause_at(message.offset, chunk));
         }
         // Further records of the last message's partition would be cut.
@@ -314,31 +330,35 @@ impl Search<'_> {
     }
 
     /// Builds the response. `before` is the number of offsets that were unread when the request began.
-    fn result(mut self, before: i64) -> Value {
+    fn result(mut self, before: i64) -> String {
         self.ranges.retain(|_, unread| !unread.is_empty());
         let (unread, cursor) = (self.unread(), cursor(&self.ranges));
-        json!({
-            "messages": self.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),
+        let rest = json!({
             "searched": before - unread, "unread": unread, "cursor": cursor, "problem": self.problem,
             "complete": !self.ranges.values().any(is_due), "throttle_ms": self.throttle_ms,
             "undecoded": self.has_undecoded,
-        })
+        });
+        let mut answer = Vec::with_capacity(self.bytes);
+        answer.extend_from_slice(br#"{"messages":["#);
+        for (nth, message) in self.messages.iter().enumerate() {
+            if nth > 0 {
+                answer.push(b',');
+            }
+            message.write_to(&mut answer);
+        }
+        String::from_utf8(answer).expect("JSON is text") + "]," + &rest.to_string()[1..] + "\n"
     }
 }
 
-/// Merges the partitions by time. Each partition stays in the order of its offsets, whatever timestamps its producers
-/// have set, so that one offset for each partition says where to continue.
-fn in_order(mut messages: Vec<Message>, newest: bool) -> Vec<Message> {
-    let directed = |number: i64| if newest { !number } else { number };
-    messages.order_by_key(|message| (message.partition, directed(message.offset)));
-    let mut latest = (-1, 0);
-    let with_time = |message: Message| {
-        latest = latest.max((message.partition, directed(message.timestamp)));
-        (latest.1, message)
+fn in_order(messages: Vec<Message>, newest: bool) -> Vec<Message> {
+    let place = |&Message { partition, offset, timestamp, .. }: &Message| RecordPlace {
+        partition,
+        offset,
+        timestamp,
     };
-    let mut timed: Vec<(i64, Message)> = messages.into_iter().map(with_time).collect();
-    timed.order_by_key(|(time, _)| *time);
-    timed.into_iter().map(|(_, message)| message).collect()
+    let order = merged_order(&Vec::from_iter(messages.iter().map(place)), newest);
+    let mut messages = Vec::from_iter(messages.into_iter().map(Some));
+    order.into_iter().filter_map(|index| messages[index].take()).collect()
 }
 
 #[cfg(test)]
@@ -373,6 +393,7 @@ mod tests {
                 decoder: None,
                 ranges,
                 messages: Vec::new(),
+                bytes: 0,
                 scanned_bytes: 0,
                 has_undecoded: false,
                 problem: None,
@@ -383,11 +404,15 @@ mod tests {
                     search.take(partition, &fetched(partition, unread.next), &[]);
                 }
             }
+            search.cut();
             assert!(search.messages.len() <= wanted.limit);
             for message in &search.messages {
                 found[usize::try_from(message.partition).unwrap()].push(message.offset);
             }
-            cursor = search.result(0)["cursor"].as_str().map(str::to_owned);
+            let (count, answer) = (search.messages.len(), search.result(0));
+            let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
+            assert_eq!(answer["messages"].as_array().unwrap().len(), count);
+            cursor = answer["cursor"].as_str().map(str::to_owned);
         }
         panic!("the cursor doesn't move: {wanted:?}");
     }
@@ -400,8 +425,8 @@ mod tests {
             if newest {
                 expected.reverse();
             }
-            for limit in [1, 3, 7, 100] {
-                let wanted = Wanted { newest, value, limit, ..Wanted::default() };
+            for (limit, is_export) in [1, 3, 7, 100].into_iter().flat_map(|it| [(it, false), (it, true)]) {
+                let wanted = Wanted { newest, value, limit, is_export, ..Wanted::default() };
                 assert_eq!(read_all(wanted), [expected.clone(), expected.clone()], "{wanted:?}");
             }
         }
