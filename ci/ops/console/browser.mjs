@@ -151,11 +151,11 @@ async function testSearch() {
   }, { times: 1 });
   await page.getByLabel("Value contains").fill("needle");
   await button("Read").click();
-  await shows(/No match in [\d,]+ of 40,001 records/);
+  await shows(/No match in [\d,]+ of 100,001 records/);
   await picture("search");
   await button("Continue").click();
   // On a slow machine the search pauses again.
-  const found = page.getByText("1 message in 40,001 records.");
+  const found = page.getByText("1 message in 100,001 records.");
   while (await found.or(button("Continue")).first().waitFor().then(() => found.isHidden())) {
     await button("Continue").click();
   }
