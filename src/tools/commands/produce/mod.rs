@@ -19,6 +19,7 @@ use ringlog_io::Runtime as _;
 use ringlog_lines::{BadLine, Batcher, BatcherConf, LineFormat, Placement};
 use ringlog_wire::batch::Codec;
 use serde_json::Value;
+use std::time::Duration;
 use writer::TopicWriter;
 
 /// The size of a batch before compression: half of the default `max.message.bytes`.
@@ -26,6 +27,10 @@ const BATCH_BYTES_MAX: usize = 512 * 1024;
 
 /// The same with `acks=0`, where the producer doesn't learn that a topic takes only smaller batches.
 const UNCONFIRMED_BATCH_BYTES_MAX: usize = 64 * 1024;
+
+/// After a longer pause in the input, the command connects anew. A broker closes idle connections, after ten minutes by
+/// default, and only `acks=all` may repeat what was sent on such a connection.
+const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Which replicas must have a record before the broker confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -193,7 +198,11 @@ async fn write_lines(
             Ok(Arrival::Nothing) => {
                 writer.write(session, batcher.take_round()).await?;
                 if writer.is_idle() {
+                    let idle_since = session.world.mono();
                     input = input.wait(&session.world.shared()).await;
+                    if session.world.mono() > idle_since + IDLE_MAX {
+                        session.disconnect();
+                    }
                 } else {
                     writer.step(session).await?;
                 }

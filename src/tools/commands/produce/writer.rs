@@ -7,6 +7,7 @@ use ringlog_admin::routing::Transport as _;
 use ringlog_admin::transactions::start_producer;
 use ringlog_base::SortedSet;
 use ringlog_client::{ClientError, Outbox, Written, api};
+use ringlog_io::Runtime as _;
 use ringlog_wire::batch::BatchBuilder;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use ringlog_wire::generated::{MetadataRequest, MetadataResponse, ProduceResponse};
@@ -37,6 +38,8 @@ pub(super) struct TopicWriter {
     silent: SortedSet<i32>,
     /// With `acks=0`, the brokers that were sent requests since the last retry.
     unconfirmed: SortedSet<i32>,
+    /// Until this time, a broker reads no further request, because the user is over a quota (KIP-219).
+    throttled_until: Duration,
 }
 
 impl TopicWriter {
@@ -57,6 +60,7 @@ impl TopicWriter {
             errors: Vec::new(),
             silent: SortedSet::new(),
             unconfirmed: SortedSet::new(),
+            throttled_until: Duration::ZERO,
         })
     }
 
@@ -84,6 +88,9 @@ impl TopicWriter {
 
     /// Sends a request if one may be sent, and otherwise waits for a response.
     pub(super) async fn step(&mut self, session: &mut Session) -> Result<(), ClientError> {
+        if let Some(rest) = self.throttled_until.checked_sub(session.world.mono()) {
+            session.world.sleep(rest).await;
+        }
         let until = session.retry_until();
         if let Some((leader, request)) = self.outbox.next_request() {
             let sent =
@@ -120,12 +127,15 @@ impl TopicWriter {
                     (format!("{}-{}", self.topic, refusal.index), refusal.error_message.as_deref());
                 self.errors.push(broker.refused(api::PRODUCE, &subject, refusal.error_code, message));
             }
-            Ok(())
+            Ok(Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0)))
         };
-        if let Err(error) = received.await {
-            self.silent.insert(leader);
-            self.errors.push(error);
-            self.outbox.take_silence();
+        match received.await {
+            Ok(throttle) => self.throttled_until = self.throttled_until.max(session.world.mono() + throttle),
+            Err(error) => {
+                self.silent.insert(leader);
+                self.errors.push(error);
+                self.outbox.take_silence();
+            }
         }
     }
 
