@@ -10,8 +10,7 @@ use object_store::{Error, GetOptions, GetResultPayload, ObjectMeta, ObjectStore,
 use ringlog_io::{ObjectError, ObjectErrorKind};
 use ringlog_tier::names::CLUSTER;
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Component, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,8 +145,9 @@ impl Place {
             }
             outcome => outcome.map_err(classify)?,
         };
-        let GetResultPayload::Stream(mut chunks) = result.payload else {
-            return result.bytes().await.map_err(classify);
+        let mut chunks = match result.payload {
+            GetResultPayload::Stream(chunks) => chunks,
+            GetResultPayload::File(file, _) => return read_file(file, result.range).await,
         };
         // A chunk is a slice of the connection's buffer, which a cache must not keep.
         let mut bytes = Vec::with_capacity(wanted);
@@ -277,6 +277,17 @@ pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
         .split_whitespace()
         .map(|word| word.split_once('?').filter(|it| it.0.contains("://")).map_or(word, |it| it.0));
     words.collect::<Vec<_>>().join(" ").chars().take(MESSAGE_CHARS_MAX).collect()
+}
+
+/// The library would fill its buffer byte by byte, because the quick start doesn't optimize it.
+async fn read_file(file: impl FileExt + Send + 'static, range: Range<u64>) -> Result<Bytes, ObjectError> {
+    let read = tokio::task::spawn_blocking(move || {
+        let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or(0)];
+        file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
+    });
+    read.await
+        .expect("nothing cancels it")
+        .map_err(|error| ObjectErrorKind::Unavailable.because(error.to_string()))
 }
 
 fn classify(error: Error) -> ObjectError {
