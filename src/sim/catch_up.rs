@@ -125,7 +125,7 @@ fn batches_that_wait_for_a_slow_disk_are_written_side_by_side_and_in_order() {
             create_with(&run, &topic_name(0), PARTITIONS.into(), &[]).await;
             run.node.disk().slow_down_flushes(Duration::from_millis(80));
             produce(&run, 40).await;
-            // The broker stops while batches wait, of which nobody awaits the responses.
+            // Stop the broker while it still holds back batches. The client doesn't wait for their responses.
             let client = run.client().await;
             for _ in 0..20 {
                 client.send(PRODUCE, &request_for_all());

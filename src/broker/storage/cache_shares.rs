@@ -1,12 +1,13 @@
-//! Divides a node's cache among its engines by what they take in, so that records stay cached equally long wherever they are.
+//! Divides a node's cache among its engines in proportion to their traffic, so that records stay cached equally long in each.
 //!
-//! Each engine begins with an equal part. An engine with little traffic gives up some of its part, and only then can
-//! a busier engine claim it. So the budgets never add up to more than the cache, even if an engine is slow to adjust.
+//! All engines start with the same budget. A busy engine can only claim memory that a quiet engine has already released, so
+//! the budgets never add up to more than the cache, even if an engine is slow to adjust.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// The most that an engine evicts in one step. Evicted pages stay resident for a moment, while the borrower already uses new ones.
+/// Limits how much an engine evicts in one step, because evicted pages stay resident briefly while another engine is already
+/// allocating new ones.
 const EVICTED_BYTES_MAX: usize = 64 << 20;
 
 /// What the engines of a node know about each other's caches.

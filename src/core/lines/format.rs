@@ -105,7 +105,7 @@ impl RecordFormat {
         [Field::Key, Field::Value].map(has)
     }
 
-    /// Appends a record. Its key and value become JSON if they have been decoded.
+    /// Formats a record into `out`. A key or value that was decoded with a schema is written as JSON.
     pub fn write(
         &self,
         place: (&str, i32),

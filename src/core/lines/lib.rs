@@ -1,17 +1,17 @@
-//! What the commands and the console do for each line or record. The quick start optimizes this package, but not theirs.
-//! So the loops are here, and no public function is generic: it would be compiled in the caller's package.
+//! The per-record loops of the commands and the console. They live here because the quick start's build optimizes this
+//! package but not theirs. No public function is generic, because generic code is compiled in the caller's package.
 //!
 //! | file | duty |
 //! |---|---|
-//! | `input` | cuts a stream into chunks of whole lines |
-//! | `batcher` | lines as records, in a batch for each partition |
-//! | `json_input` | reads a record from a line of JSON |
-//! | `fetched` | records in fetched batches, without those of aborted transactions |
-//! | `format` | records as text |
-//! | `json_output` | records as JSON |
-//! | `merge` | the records of several partitions in one order |
-//! | `search` | records with a text in their key or value |
-//! | `table` | aligned columns |
+//! | `input` | splits a stream into chunks of whole lines |
+//! | `batcher` | turns lines into records, and batches them by partition |
+//! | `json_input` | parses a JSON line into a record |
+//! | `fetched` | reads fetched batches, skipping aborted transactions |
+//! | `format` | formats records as text |
+//! | `json_output` | formats records as JSON |
+//! | `merge` | merges the records of several partitions by timestamp |
+//! | `search` | finds records whose key or value contains a string |
+//! | `table` | aligns the columns of a text table |
 
 mod batcher;
 pub mod fetched;

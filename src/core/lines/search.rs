@@ -1,14 +1,14 @@
-//! Finds the records that have a text in their key or value.
+//! Finds the records whose key or value contains a search string.
 
 use memchr::memmem::Finder;
 use ringlog_base::Offset;
 use ringlog_wire::batch::{Cut, RecordError, RecordView, visit_record_starts};
 use std::ops::Range;
 
-/// Empty records cost time too: as much as this many bytes.
+/// The fixed cost of scanning a record, in bytes, so that empty records count too.
 const RECORD_COST_BYTES: usize = 16;
 
-/// Gets a record, and whether the bytes of its key and of its value have their texts.
+/// Receives a record, and whether its key and its value each match.
 type Visitor<'a> = &'a mut dyn FnMut(&RecordView<'_>, [bool; 2]);
 
 /// The true sizes of a record's key and value.
@@ -22,12 +22,12 @@ pub struct RecordSearch<'a> {
     key: Option<Finder<'a>>,
     value: Option<Finder<'a>>,
     offsets: Range<Offset>,
-    /// The most of one record that is decompressed into memory.
+    /// At most this many bytes of a record are decompressed into memory.
     record_bytes_max: usize,
 }
 
 impl<'a> RecordSearch<'a> {
-    /// Prepares a search among these offsets. Without a text for the key or the value, any such part matches.
+    /// Prepares a search of these offsets. A `key` or `value` of `None` matches anything.
     #[must_use]
     pub fn new(
         key: Option<&'a str>,
@@ -38,8 +38,8 @@ impl<'a> RecordSearch<'a> {
         RecordSearch { key: key.map(Finder::new), value: value.map(Finder::new), offsets, record_bytes_max }
     }
 
-    /// Calls `each` with the records of a batch that match. With `with_others`, it also gets the others, for a caller who
-    /// decodes them. Returns the effort, in bytes of keys and values, and whether the batch was readable.
+    /// Calls `each` for every matching record of a batch. `with_others` includes the rest, which may match once they are
+    /// decoded. Returns the number of bytes scanned, and whether the batch was readable.
     pub fn visit(
         &self,
         batch: &[u8],

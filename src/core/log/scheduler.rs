@@ -78,9 +78,10 @@ const STREAM_BYTES_PER_SECOND: u64 = 16 << 20;
 /// Commits make room for at most this many earlier operations of background work.
 const OWED_OPERATIONS_MAX: u32 = 128;
 
-/// Gathering ends while the disk still has work for this long. It isn't worth less than the second time, and never takes
-/// more than the third.
+/// Gathering ends while the disk still has this much work queued.
 const GATHERING_RESERVE: Duration = Duration::from_millis(10);
+
+/// Batches aren't gathered for less than the minimum, or for more than the maximum.
 const GATHERING_MIN: Duration = Duration::from_millis(3);
 const GATHERING_MAX: Duration = Duration::from_millis(40);
 
@@ -469,8 +470,8 @@ impl DiskScheduler {
         self.backlog_peaks[0] = self.backlog_peaks[0].max(bytes);
     }
 
-    /// For how long small batches may wait, so that those of each partition are written side by side. That costs no
-    /// throughput only while a slow disk is the limit. `backlog` has the bytes that wait for it now.
+    /// How long small batches may be held back, so that each partition's batches are written together. `None` unless the disk
+    /// is the bottleneck, because waiting would otherwise cost throughput. `backlog` is the number of unwritten bytes.
     #[must_use]
     #[inline]
     pub fn gathering_time(&self, backlog: usize) -> Option<Duration> {

@@ -22,7 +22,7 @@ const HEADER_BYTES_MAX: usize = 1024;
 /// An empty header takes two bytes in a batch, but hundreds as JSON, so even an export needs a limit.
 const EXPORTED_HEADERS_MAX: usize = 10_000;
 
-/// The most of one record that is decompressed into memory, and the largest record of an export.
+/// At most this many bytes of a record are decompressed into memory. Larger records can't be exported.
 const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The largest record of an export as JSON. Base64 adds a third, but a control character takes six bytes.
@@ -41,7 +41,7 @@ pub(crate) struct Message {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     pub(crate) json: Value,
-    /// An exported record has its finished JSON here instead, because an export has many.
+    /// For an export, the serialized record. It replaces `json`, which is too slow to build for so many records.
     pub(crate) line: Vec<u8>,
     /// The key and the value, if they are still to be decoded with their schemas.
     pub(crate) pending: Vec<Pending>,
@@ -166,7 +166,7 @@ impl Wanted<'_> {
         self.key.is_some() || self.value.is_some()
     }
 
-    /// A text that the bytes of a key or value lack may be in the JSON that its schema makes of them.
+    /// A key or value that doesn't match as raw bytes may still match after it is decoded with its schema.
     fn includes(
         &self,
         record: &RecordView<'_>,

@@ -49,19 +49,18 @@ const SCANNED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The minimum share of one partition in a fetch, in bytes.
 const SHARE_BYTES_MIN: i32 = 64 * 1024;
 
-/// The fewest partitions for which a fetch asks, if that many are unread.
+/// A fetch asks for at least this many partitions, if that many are unread.
 const WIDTH_MIN: usize = 64;
 
-/// An export, or a search whose first records had too few matches, continues with fetches that are this many times as large. Each fetch
-/// waits up to 5 ms for a shard's tick, and the search gets through about this many megabytes in that time.
+/// After its first round, a search or an export multiplies its fetch size by this factor. Each fetch waits up to 5 ms for a
+/// shard's tick, which is about as long as it takes to search a fetch of that size.
 const SEARCH_SCALE: i32 = 8;
 
 /// The partitions that a broker leads.
 struct Led {
     leader: i32,
     places: Vec<Place>,
-    /// For how many partitions the next fetch asks. The first ones fill the response, so asking for all of them would only
-    /// cost time.
+    /// The number of partitions in the next fetch. The first few fill the response, so asking for all would waste time.
     width: usize,
 }
 

@@ -21,8 +21,8 @@ pub(super) fn default_bytes() -> u64 {
     ram_bytes() / 4
 }
 
-/// Validates the settings of a broker on this machine. As a side effect, it restricts this process to the processors in
-/// `processor.list`, so that the default number of shards counts only those.
+/// Validates a broker's settings for this machine. It also pins the process to the processors in `processor.list`, because the
+/// default number of shards depends on how many processors are available.
 ///
 /// # Errors
 /// What is wrong with the settings.

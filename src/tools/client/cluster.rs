@@ -327,7 +327,7 @@ impl Transport for ClusterClient {
     }
 }
 
-/// A function of its own is compiled in this package, which the quick start optimizes. There may be thousands of topics.
+/// Not inlined, so that it is compiled in this package, which the quick start optimizes. There may be thousands of topics.
 #[inline(never)]
 fn decode_metadata(reply: &Reply) -> Result<MetadataResponse, ClientError> {
     Ok(reply.decode()?)

@@ -17,9 +17,10 @@ use std::time::Duration;
 /// The most requests in flight to one broker. A leader remembers this many batches of a producer.
 const IN_FLIGHT_MAX: usize = 5;
 
-/// A request takes no further batch beyond these limits. The second one keeps the responses in flight so small that the
-/// connection holds them until they are read.
+/// No more batches are added to a request that has reached this size.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
+
+/// Keeps the responses small enough to fit in the socket's buffer until they are read.
 const REQUEST_BATCHES_MAX: usize = 1000;
 
 /// The records that were written to a partition. There are no offsets with `acks=0`.

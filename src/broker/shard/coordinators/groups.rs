@@ -328,7 +328,7 @@ impl CoordinatorHost<GroupCoordinator> {
         if !change.deleted_topics.is_empty() {
             self.step_all(&TopicChange::Deleted(change.deleted_topics.clone()), out);
         }
-        // ACLs decide which topics the regular expressions of consumers match, and a new table has them matched again.
+        // ACLs limit which topics a consumer's regular expression matches. A new table makes the groups match again.
         let (mut table, mut is_new) = ((*known).clone(), change.changes_acls);
         for &id in change.scope.topics() {
             let topic =

@@ -8,20 +8,21 @@ use ringlog_log::sweep::LARGE_PIECE_BYTES;
 use ringlog_replica::call::{PartitionCall, PartitionOp};
 use std::time::Duration;
 
-/// A call takes about as long to perform as this many bytes take to copy.
+/// A call counts as at least this many bytes, because its fixed cost is about that of copying them.
 const CALL_BYTES_MIN: usize = 2048;
 
-/// The calls that wait. Those of one partition keep their order, so any call joins the batches that it follows.
+/// The calls that are held back. Once a partition has one, its later calls are held back too, to keep their order.
 #[derive(Default)]
 pub(super) struct Gathered {
     calls: SortedMap<TopicPartition, Vec<(ReplyTo, PartitionOp)>>,
-    /// Until when the calls wait, and how many more bytes may join them.
+    /// When the wait ends.
     until: Duration,
+    /// How many more bytes may be held back.
     room: usize,
 }
 
 impl Gathered {
-    /// Returns the call if it needn't wait. `allowance` gives the latest time and the most bytes for the partition's disk.
+    /// Returns the call if it needn't wait. `allowance` gives the deadline and the byte limit for the partition's disk.
     #[inline]
     pub(super) fn offer(
         &mut self,

@@ -223,8 +223,7 @@ impl LogStorage {
         self.engine.journal.unwritten.room(conf.append_bytes / usize::from(conf.shards))
     }
 
-    /// For how long small batches may wait for others of their partitions, and how many bytes may do so. `None` unless the
-    /// disk is behind anyway.
+    /// The time limit and the byte limit for holding back small batches. `None` unless the disk is behind anyway.
     #[must_use]
     #[inline]
     pub fn gathering(&self) -> Option<(Duration, usize)> {
@@ -270,7 +269,7 @@ impl LogStorage {
     pub fn configure(&self, key: TopicPartition, conf: LogConf) {
         let Some(mut log) = self.engine.logs.get_mut(key) else { return };
         log.set_conf(conf);
-        // The compactor looks at all active logs.
+        // Waking the compactor makes it scan all active logs, so wake it only if this log is due.
         if log.compaction_due_ms(self.engine.now().wall_ms) == Some(0) {
             self.engine.signals.compaction_due.notify();
         }

@@ -27,8 +27,8 @@ const OLD_PER_SECOND: usize = 5;
 const GROUP_MAX: usize = 16;
 const LAST_GROUP_MAX: usize = 128;
 
-/// The logs that wait for a checkpoint. They take turns: if logs become due faster than checkpoints are written, the last
-/// logs of a sorted set would never get theirs.
+/// The logs that wait for a checkpoint, or for retention. They take turns: otherwise, if logs became due faster than they are
+/// handled, the last logs of the sorted set would never be reached.
 #[derive(Default)]
 pub(super) struct DueLogs {
     due: RefCell<SortedSet<TopicPartition>>,

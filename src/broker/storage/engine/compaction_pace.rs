@@ -30,12 +30,12 @@ impl CompactionPace {
         }
     }
 
-    /// Call this after a wait, which is no work that a pause has to make up for.
+    /// Restarts the step's clock. Call this after a wait, so that the wait doesn't count as work.
     pub(super) fn begin_step(&mut self) {
         self.step_began = self.engine.world.mono();
     }
 
-    /// Lets other tasks run, and makes the pauses that are due if it may.
+    /// Yields to other tasks. With `may_pause`, also sleeps for any pause that is due.
     pub(super) async fn end_step(&mut self, step: Step, may_pause: bool) {
         let (engine, world, arrears) = (&self.engine, &self.engine.world, &mut self.arrears);
         // Only the shards that are compacting divide the rate. A fixed part would let one busy log grow without a bound.

@@ -1,4 +1,4 @@
-//! The cluster's topics as groups need them.
+//! The view of the cluster's topics that consumer groups use.
 
 use immutable_chunkmap::map::Map;
 use ringlog_base::TopicId;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 /// A change copies one chunk of each map, with at most this many topics.
 const CHUNK: usize = 32;
 
-/// The ID and the number of partitions of each topic by its name, and the names by ID. Groups and their jobs keep the version
-/// that they have seen, so versions share all that is the same in them.
+/// Maps each topic's name to its ID and partition count, and its ID to its name. Groups and their jobs hold on to older
+/// versions, so the maps are persistent: versions share their unchanged chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicTable {
     by_name: Map<Str, (TopicId, i32), CHUNK>,
@@ -29,8 +29,8 @@ impl FromIterator<(Str, (TopicId, i32))> for TopicTable {
 }
 
 impl TopicTable {
-    /// Gives a topic its name and number of partitions, or removes it. Returns whether that has changed the table. If a name
-    /// passes from one topic to another, either may come first.
+    /// Sets a topic's name and partition count, or removes the topic. Returns whether the table changed. When a topic is
+    /// deleted and recreated under the same name, the two calls may come in either order.
     pub fn set(&mut self, id: TopicId, topic: Option<(Str, i32)>) -> bool {
         let old_name = self.name(id).cloned();
         let own = old_name.as_ref().and_then(|name| self.get(name)).filter(|(owner, _)| *owner == id);
@@ -57,7 +57,7 @@ impl TopicTable {
         self.names.get(&id)
     }
 
-    /// The first name from a bound on.
+    /// The first name in the range that starts at `from`.
     pub(super) fn next_name(&self, from: Bound<Str>) -> Option<&Str> {
         self.by_name.range::<Str, _>((from, Bound::Unbounded)).next().map(|(name, _)| name)
     }
@@ -69,7 +69,7 @@ impl TopicTable {
 pub(super) struct SeenTopics(pub(super) Option<Topics>);
 
 impl SeenTopics {
-    /// Whether the group has already taken these topics into account.
+    /// Whether `topics` is the version of the table that the group last saw.
     pub(super) fn is(&self, topics: &Topics) -> bool {
         self.0.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, topics))
     }

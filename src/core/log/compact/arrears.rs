@@ -1,25 +1,25 @@
 //! Keeps compaction ahead of the producers of compacted logs, however busy the disk is.
 //!
-//! A run reads the dirty part of a log twice, and the clean part once. It keeps up if it has done so before as many bytes are
-//! dirty again. So each byte that any compacted log of the shard gets obliges the run to read some bytes.
+//! A run reads the dirty part of a log twice and the clean part once. To keep up, it must finish before producers have appended
+//! another dirty part of the same size. So it must read in proportion to what is appended to the shard's compacted logs.
 
 use super::CompactionPlan;
 
-/// The run aims to end this much earlier than it has to, in percent. It also has to wait for a checkpoint, and to flush.
+/// The run reads this much faster than necessary, in percent, to leave time for its checkpoint and its flushes.
 const MARGIN_PERCENT: u64 = 20;
 
-/// The most bytes that an appended byte obliges to, in percent. A log of which little is dirty would need more. It waits for
-/// spare time instead, until about half of it is dirty.
+/// Caps the required reads, as a percentage of the appended bytes. A mostly clean log would exceed the cap, so it relies on
+/// spare disk time until about half of it is dirty.
 const PERCENT_MAX: u64 = 400;
 
-/// A run that was held up makes up for at most this many bytes, because it does so without a pause.
+/// Caps the backlog of a run that was delayed, because it catches up without pausing.
 const OWED_BYTES_MAX: u64 = 32 << 20;
 
 /// The bytes that a run has to read now.
 #[derive(Debug)]
 pub struct Arrears {
     percent: u64,
-    /// The total of appended bytes at the last look.
+    /// The total of appended bytes when `is_behind` was last called.
     appended: u64,
     owed: u64,
 }

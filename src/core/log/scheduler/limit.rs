@@ -12,12 +12,13 @@ const COMMITS_PER_SECOND_MIN: u64 = 400;
 #[derive(Debug, Default)]
 pub(super) struct CommitLimit {
     per_second: Option<u64>,
-    /// The rate in the previous window, if that had stalls.
+    /// The commit rate of the previous window; `None` if that window had no stalls.
     stalled_rate: Option<u64>,
     /// Consecutive windows with stalls in spite of the limit.
     failures: u32,
-    /// The number of windows until the limit may be set or raised, and that number after the next stall.
+    /// The number of windows to wait before the limit may be set or raised.
     rest: u32,
+    /// The value that `rest` gets at the next stall.
     next_rest: u32,
     /// The next raise, in percent. It doubles as long as no commit stalls.
     raise_percent: u64,
@@ -34,7 +35,7 @@ impl CommitLimit {
 
     pub(super) fn update(&mut self, window: &Window) {
         let rate = window.commits_per_second + window.yielded_per_second;
-        // Large commits stall because of their bytes, and fewer of them wouldn't help.
+        // When large commits stall, the disk is out of bandwidth, so committing less often wouldn't help.
         let are_small = window.bytes_per_second <= rate * SMALL_BYTES_MAX as u64 * 2;
         let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && are_small;
         let before = std::mem::replace(&mut self.stalled_rate, has_stalled.then_some(rate));

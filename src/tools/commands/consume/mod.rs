@@ -42,10 +42,10 @@ use std::time::Duration;
 /// Time between two commits of a group's offsets, as in Kafka's consumer.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time that the next fetch gets to leave before the printing blocks this thread.
+/// Printing blocks this thread, so it first waits this long for the next fetch request to be sent.
 const SENDING_TIME: Duration = Duration::from_micros(20);
 
-/// After printing that takes longer, nothing is fetched ahead. A broker would have to keep the response meanwhile.
+/// Prefetching stops if printing takes longer than this, because a broker would have to hold the response in the meantime.
 const PRINTING_TIME_MAX: Duration = Duration::from_secs(1);
 
 type Polled = Vec<(Place, Result<Found, ClientError>)>;
@@ -151,7 +151,7 @@ struct Printer<'a> {
     positions: SortedMap<Place, i64>,
     /// The offset at which reading stops, by partition.
     ends: SortedMap<Place, i64>,
-    /// What was fetched at `positions` while the records before them were printed.
+    /// The result of the fetch that ran while the previous records were being printed.
     ahead: Option<Polled>,
     output_keeps_up: bool,
 }
@@ -324,13 +324,13 @@ impl Printer<'_> {
             self.ahead = if early.is_some() { early } else { Some(next.await) };
         } else {
             drop(next);
-            // The response would be taken for the response to the next request.
+            // The abandoned fetch's response would be mistaken for that of the next request.
             session.disconnect();
         }
         Ok(())
     }
 
-    /// Moves the positions behind what was fetched.
+    /// Advances each partition's position past the fetched batches, and returns the batches for printing.
     fn advance(&mut self, polled: Polled) -> Vec<Fetched> {
         let advance = |(place, found): (Place, Result<Found, ClientError>)| {
             let (from, end) = (self.positions[&place], self.ends.get(&place).copied());

@@ -1,4 +1,4 @@
-//! Prints fetched records, and remembers how far it has come.
+//! Prints fetched records, and tracks the offsets to commit.
 
 use super::Consume;
 use super::schemas::Schemas;

@@ -20,7 +20,7 @@ pub(super) enum Arrival {
 
 pub(super) struct InputQueue {
     chunks: Receiver<Chunk>,
-    /// The chunk that has ended a wait.
+    /// The chunk that `wait` received, which `take` returns next.
     first: Option<Chunk>,
 }
 

@@ -25,11 +25,11 @@ use writer::TopicWriter;
 /// The size of a batch before compression: half of the default `max.message.bytes`.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-/// The same with `acks=0`, where the producer doesn't learn that a topic takes only smaller batches.
+/// The batch size with `acks=0`. It is smaller, because the producer never learns that a batch was too large.
 const UNCONFIRMED_BATCH_BYTES_MAX: usize = 64 * 1024;
 
-/// After a longer pause in the input, the command connects anew. A broker closes idle connections, after ten minutes by
-/// default, and only `acks=all` may repeat what was sent on such a connection.
+/// The command reconnects if the input pauses for longer than this. A broker closes idle connections, by default after ten
+/// minutes, and a batch sent on a closed connection can only be retried with `acks=all`.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Which replicas must have a record before the broker confirms it.

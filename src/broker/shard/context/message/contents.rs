@@ -175,7 +175,7 @@ pub enum ChangeScope {
 }
 
 impl ChangeScope {
-    /// The topics that were created, changed or deleted since the start.
+    /// The topics that this change has created, altered or deleted. Empty for `Start`.
     #[must_use]
     pub fn topics(&self) -> &[TopicId] {
         match self {
