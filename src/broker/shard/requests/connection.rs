@@ -7,7 +7,7 @@
 //! `serve` has the tasks of a connection, and `gate` decides when a request may start.
 
 use super::authentication::Identity;
-use super::fetch::FetchState;
+use super::fetch_state::FetchState;
 use super::gate::{Conditions, Memory};
 use super::observations::note_end;
 use super::quotas::{FETCH, SHARE_FETCH};

@@ -2,7 +2,7 @@
 
 use super::connection::{Connection, Ticket};
 use super::fetch_limits::{next_in_turn, trim};
-use super::fetch_offsets::{FetchOffsets, SAMPLE_INTERVAL};
+use super::fetch_offsets::FetchOffsets;
 use super::quotas::Quotas;
 use super::response_memory::{BatchMemory, ResponseMemory};
 use futures_lite::future::or;
@@ -23,9 +23,6 @@ use std::time::Duration;
 /// Fetches whose time limits are within this time of each other end together.
 const TIMER_SLACK: Duration = Duration::from_micros(500);
 
-/// The connection of a fetch that may wait longer than this is checked for a backlog of requests.
-const LONG_WAIT: Duration = Duration::from_secs(2);
-
 /// Approximate memory that a fetch keeps for each partition while it waits.
 const PARTITION_BYTES: usize = 320;
 
@@ -41,63 +38,6 @@ const DOWNLOAD_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// A connection's fetches read from all owners at least this often. That renews what wakes no fetch, such as a log's start offset.
 const STANDING_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The fetch state of a connection, which has at most one fetch in progress.
-#[derive(Debug, Default)]
-pub(super) struct FetchState {
-    /// The number of the fetch in progress.
-    set: Cell<Option<u64>>,
-    /// The number of the last fetch, if it has left its watches standing.
-    standing: Cell<Option<u64>>,
-    /// Notified when a fetch begins that may wait longer than `LONG_WAIT`.
-    long_wait: Notify,
-    /// The client has hung up, so its fetches don't wait.
-    has_hung_up: Cell<bool>,
-    /// How many of the last fetches in a row got no records because of the client's quota.
-    withheld: Cell<u32>,
-    /// The partition with which the next fetch begins, instead of the first in its request.
-    next_in_turn: Cell<Option<TopicPartition>>,
-    /// How many owners had a backlog in the last fetch. The next fetch divides its byte limit among that many, so that
-    /// little is read and then discarded.
-    hungry_owners: Cell<Option<usize>>,
-    /// When the offsets of a fetch are next given to `FetchOffsets`.
-    next_sample: Cell<Duration>,
-}
-
-impl FetchState {
-    /// Has the connection checked for a backlog of requests, if the wait is long.
-    pub(super) fn begin_wait(&self, wait: Duration) {
-        if wait > LONG_WAIT {
-            self.long_wait.notify();
-        }
-    }
-
-    /// Completes when a fetch begins that may wait for long.
-    pub(super) async fn long_wait_begun(&self) {
-        self.long_wait.notified().await;
-    }
-
-    pub(super) fn hang_up(&self) {
-        self.has_hung_up.set(true);
-    }
-
-    pub(super) fn has_hung_up(&self) -> bool {
-        self.has_hung_up.get()
-    }
-
-    pub(super) fn withheld(&self) -> u32 {
-        self.withheld.get()
-    }
-
-    /// Notes whether the client's quota has kept the records from a fetch that ends.
-    pub(super) fn count_withheld(&self, is_withheld: bool) {
-        self.withheld.update(|before| if is_withheld { before.saturating_add(1) } else { 0 });
-    }
-
-    pub(super) fn is_in_progress(&self) -> bool {
-        self.set.get().is_some()
-    }
-}
 
 /// Fetches of clients on this shard that have no response yet.
 pub(super) struct Fetches {
@@ -289,16 +229,16 @@ impl Fetches {
         let FetchPlan { mut reads, session_id, max_wait, min_bytes, max_bytes, then } = plan;
         let (conf, state, is_over_quota) =
             (self.node.conf(), ticket.connection.fetch(), self.quotas.is_over_quota(&ticket));
-        let first = state.next_in_turn.take();
+        let first = state.take_next_in_turn();
         let rotated = first.and_then(|first| reads.iter().position(|(key, _)| *key == first)).unwrap_or(0);
         reads.rotate_left(rotated);
         let mut fetches = self.table.borrow_mut();
-        let earlier = state.standing.take().and_then(|set| Some((set, fetches.take_standing(set)?)));
+        let earlier = state.take_standing().and_then(|set| Some((set, fetches.take_standing(set)?)));
         // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
         let memory = ticket.connection.memory();
         let fits = fetches.kept_bytes + bytes <= memory.max() / 2 && bytes <= memory.left_for_fetches();
-        let may_wait = !max_wait.is_zero() && fits && !is_over_quota && !state.has_hung_up.get();
+        let may_wait = !max_wait.is_zero() && fits && !is_over_quota && !state.has_hung_up();
         let (wait, kept_bytes) =
             if may_wait { (max_wait.min(conf.net.idle_max), bytes) } else { (Duration::ZERO, 0) };
         let idle_pause = (!fits && !max_wait.is_zero()).then(|| max_wait.min(IDLE_PAUSE_MAX));
@@ -307,7 +247,7 @@ impl Fetches {
         fetches.kept_bytes += kept_bytes;
         fetches.last += 1;
         let set = earlier.as_ref().map_or(fetches.last, |(set, _)| *set);
-        state.set.set(Some(set));
+        state.set_current(Some(set));
         fetches.of_sessions.extend(session_id.map(|id| (id, set)));
         let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Committed };
         let (now, is_counted) = (self.node.world().mono(), kept_bytes == bytes);
@@ -360,8 +300,7 @@ impl Fetches {
         sessions: &RefCell<FetchSessions>,
     ) {
         let (now, state) = (self.node.world().mono(), ticket.connection.fetch());
-        if now >= state.next_sample.get() {
-            state.next_sample.set(now + SAMPLE_INTERVAL);
+        if state.try_sample(now) {
             let client = ticket.request.client_id.as_deref().unwrap_or_default();
             let sessions = sessions.borrow();
             let quiet = session_id.into_iter().flat_map(|id| sessions.quiet_offsets(id));
@@ -372,7 +311,7 @@ impl Fetches {
     /// Ends the wait of a connection's fetch, as if its time were over.
     pub(super) fn stop_waiting(&self, connection: &Connection) {
         connection.share().stop_waiting(&self.node);
-        let Some(set) = connection.fetch().set.get() else { return };
+        let Some(set) = connection.fetch().current() else { return };
         let Table { sets, deadlines, .. } = &mut *self.table.borrow_mut();
         let Some(fetch) = sets.get_mut(&set) else { return };
         deadlines.remove(&(std::mem::take(&mut fetch.deadline), set));
@@ -411,7 +350,7 @@ impl Fetches {
             let wake_below = if now < fetch.deadline { fetch.min_bytes } else { 0 };
             let (max_bytes, without_records) = (fetch.room, fetch.is_over_quota);
             let large_batch = fetch.large_batch_in.zip(fetch.first_batch.as_ref().map(BatchMemory::bytes));
-            let sharers = fetch.ticket.connection.fetch().hungry_owners.get().unwrap_or(usize::MAX);
+            let sharers = fetch.ticket.connection.fetch().hungry_owners().unwrap_or(usize::MAX);
             fetch.rounds.begin(
                 ReadBudget { max_bytes, wake_below, without_records, large_batch },
                 sharers,
@@ -528,7 +467,7 @@ impl Fetches {
         }
         fetches.kept_bytes -= fetch.kept_bytes;
         fetch.ticket.connection.memory().release(fetch.kept_bytes);
-        fetch.ticket.connection.fetch().set.set(None);
+        fetch.ticket.connection.fetch().set_current(None);
         Some(fetch)
     }
 
@@ -563,7 +502,7 @@ impl Fetches {
         table.kept_bytes += kept_bytes;
         table.standing.insert(set, Standing { watches, until, memory, kept_bytes });
         self.add_deadline(&mut table.deadlines, until, set);
-        connection.fetch().standing.set(Some(set));
+        connection.fetch().leave_standing(set);
         true
     }
 
@@ -572,7 +511,7 @@ impl Fetches {
         fetch.ticket.request.keep_batch(fetch.first_batch.take());
         let Fetch { ref ticket, ref mut rounds, room, is_over_quota, idle_pause, .. } = fetch;
         let memory = ticket.connection.memory();
-        ticket.connection.fetch().hungry_owners.set(Some(rounds.hungry_owners()));
+        let hungry_owners = rounds.hungry_owners();
         let (state, (reads, replies)) = (ticket.connection.fetch(), rounds.parts_mut());
         // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
         let is_withheld = is_over_quota || self.quotas.is_over_quota(ticket);
@@ -583,7 +522,7 @@ impl Fetches {
             }
         }
         trim(replies, reads, room);
-        state.next_in_turn.set(next_in_turn(replies, reads));
+        state.note_response(next_in_turn(replies, reads), hungry_owners);
         // This response may wait long behind an earlier one. Without free memory, sharing is the smaller risk.
         if ticket.connection.has_unsent_responses() && !memory.is_exhausted() {
             replies.iter_mut().for_each(|reply| detach_short(&mut reply.records));

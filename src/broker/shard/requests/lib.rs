@@ -16,6 +16,7 @@ mod connection;
 mod fetch;
 mod fetch_limits;
 mod fetch_offsets;
+mod fetch_state;
 mod gate;
 mod jobs;
 mod logins;
