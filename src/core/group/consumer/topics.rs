@@ -32,20 +32,20 @@ impl TopicTable {
     /// Sets a topic's name and partition count, or removes the topic. Returns whether the table changed. When a topic is
     /// deleted and recreated under the same name, the two calls may come in either order.
     pub fn set(&mut self, id: TopicId, topic: Option<(Str, i32)>) -> bool {
-        let old_name = self.name(id).cloned();
-        let own = old_name.as_ref().and_then(|name| self.get(name)).filter(|(owner, _)| *owner == id);
-        if old_name.clone().zip(own.map(|(_, partitions)| *partitions)) == topic {
-            // The name may belong to another topic by now.
-            return topic.is_none() && self.names.remove_cow(&id).is_some();
+        // The old name may belong to another topic by now.
+        let held = self.name(id).and_then(|name| {
+            let &(owner, partitions) = self.get(name)?;
+            (owner == id).then(|| (name.clone(), partitions))
+        });
+        if topic.is_some() && topic == held {
+            return false;
         }
-        if let Some(name) = old_name.filter(|_| own.is_some()) {
+        if let Some((name, _)) = held {
             self.by_name.remove_cow(&name);
         }
-        self.names.remove_cow(&id);
-        if let Some((name, partitions)) = topic {
-            self.names.insert_cow(id, name.clone());
-            self.by_name.insert_cow(name, (id, partitions));
-        }
+        let Some((name, partitions)) = topic else { return self.names.remove_cow(&id).is_some() };
+        self.names.insert_cow(id, name.clone());
+        self.by_name.insert_cow(name, (id, partitions));
         true
     }
 
