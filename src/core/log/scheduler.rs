@@ -205,7 +205,7 @@ pub struct DiskScheduler {
     /// A stream of small requests keeps the core busy, but leaves the disk time.
     has_slow_loop: bool,
     /// The commits wait for the disk, and not for the processor.
-    is_disk_full: bool,
+    is_disk_bound: bool,
     /// The largest backlog in this window, and in the last.
     backlog_peaks: [usize; 2],
     limit: CommitLimit,
@@ -300,9 +300,9 @@ impl DiskScheduler {
             >= (window.commits_per_second * PILED_UP_BYTES).min(VOLUME_BYTES_PER_SECOND * 3 / 5);
         // Producers with few bytes in flight fill a slow volume without a pile.
         let are_large = window.bytes_per_second >= window.commits_per_second * LARGE_BYTES_MIN as u64;
-        let is_disk_full = is_busy && (is_heavy || are_large);
-        self.spare.update(&window, is_disk_full || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
-        self.is_disk_full = is_disk_full && cpu_percent < SLOW_LOOP_PERCENT;
+        let is_disk_saturated = is_busy && (is_heavy || are_large);
+        self.spare.update(&window, is_disk_saturated || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
+        self.is_disk_bound = is_disk_saturated && cpu_percent < SLOW_LOOP_PERCENT;
         self.backlog_peaks = [0, self.backlog_peaks[0]];
         self.has_slow_loop = cpu_percent >= SLOW_LOOP_PERCENT
             && window.bytes_per_second >= STREAM_BYTES_PER_SECOND
@@ -475,7 +475,7 @@ impl DiskScheduler {
     #[must_use]
     #[inline]
     pub fn gathering_time(&self, backlog: usize) -> Option<Duration> {
-        if !self.is_disk_full {
+        if !self.is_disk_bound {
             return None;
         }
         let time_for = |bytes| transfer_time(bytes, self.last.bytes_per_second.max(1)) * self.last.shards;

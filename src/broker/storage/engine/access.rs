@@ -219,8 +219,7 @@ impl LogStorage {
     /// while checkpoints lag far behind, or while a nearly full disk is being freed. `wait_for_commits` waits for more.
     #[must_use]
     pub fn room(&self) -> usize {
-        let conf = &self.engine.conf;
-        self.engine.journal.unwritten.room(conf.append_bytes / usize::from(conf.shards))
+        self.engine.journal.unwritten.room(self.engine.conf.shard_append_bytes())
     }
 
     /// The time limit and the byte limit for holding back small batches. `None` unless the disk is behind anyway.
@@ -230,7 +229,7 @@ impl LogStorage {
         let (conf, unwritten) = (&self.engine.conf, &self.engine.journal.unwritten);
         let time =
             self.engine.disk.gathering_time(unwritten.bytes()).filter(|_| !unwritten.is_short_of_space())?;
-        Some((time, (conf.append_bytes / usize::from(conf.shards) / 2).min(GATHERED_BYTES_MAX)))
+        Some((time, (conf.shard_append_bytes() / 2).min(GATHERED_BYTES_MAX)))
     }
 
     #[must_use]
@@ -243,7 +242,7 @@ impl LogStorage {
         let (engine, conf) = (&all[0].engine, &all[0].engine.conf);
         AppendRoom {
             unwritten: all.iter().map(|it| it.engine.journal.unwritten.clone()).collect(),
-            unwritten_bytes_max: conf.append_bytes / usize::from(conf.shards),
+            unwritten_bytes_max: conf.shard_append_bytes(),
             written: engine.signals.flushed.clone(),
         }
     }
@@ -334,7 +333,7 @@ impl LogStorage {
 
     /// Applies retention to a log now instead of at the next interval.
     pub fn request_retention(&self, key: TopicPartition) {
-        self.engine.retention_due.extend([key]);
+        self.engine.retention_requests.extend([key]);
         self.engine.signals.retention_due.notify();
     }
 }

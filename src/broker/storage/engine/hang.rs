@@ -21,7 +21,7 @@ const HOLD_UP_TIME: Duration = Duration::from_millis(500);
 impl Engine {
     /// Whether the engine's backlog makes appends wait, or would if the engine weren't stalled.
     fn holds_up(&self) -> bool {
-        self.journal.unwritten.is_backlogged(self.conf.append_bytes / usize::from(self.conf.shards))
+        self.journal.unwritten.is_backlogged(self.conf.shard_append_bytes())
     }
 
     fn awaits_disk(&self) -> bool {

@@ -69,7 +69,7 @@ impl Maintenance {
                 engine.apply_all_retention().await;
                 next_check = engine.world.mono() + interval;
             }
-            engine.apply_retention_to(&mut std::iter::from_fn(|| engine.retention_due.pop())).await;
+            engine.apply_retention_to(&mut std::iter::from_fn(|| engine.retention_requests.pop())).await;
         }
     }
 }

@@ -106,6 +106,11 @@ pub struct StorageConf {
 }
 
 impl StorageConf {
+    /// One shard's part of `append_bytes`.
+    fn shard_append_bytes(&self) -> usize {
+        self.append_bytes / usize::from(self.shards)
+    }
+
     /// The memory for the keys of one compaction run.
     fn run_map_bytes(&self) -> usize {
         self.cleaner_map_bytes / usize::from(self.shards).min(disk::COMPACTIONS_MAX)
