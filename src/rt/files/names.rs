@@ -134,12 +134,14 @@ pub(super) fn sync_dir_through(root: &OwnedFd, path: &Path) -> io::Result<bool> 
 }
 
 /// Returns the total and the usable bytes of the file system that contains `path`. Usable bytes are those that an
-/// unprivileged user may still write.
+/// unprivileged user may still write. The total leaves out what is reserved for root, so that percentages agree with `df`.
 ///
 /// # Errors
 /// The path doesn't exist.
 pub fn space(path: &Path) -> io::Result<(u64, u64)> {
-    file_system(path).map(|stat| (stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
+    let stat = file_system(path)?;
+    let used = stat.f_blocks.saturating_sub(stat.f_bfree);
+    Ok(((used + stat.f_bavail) * stat.f_frsize, stat.f_bavail * stat.f_frsize))
 }
 
 /// The number of all inodes of the file system with this path, and of its free inodes. Both are 0 if the file system
