@@ -8,6 +8,8 @@ use std::cmp::Reverse;
 const REPLICA_BYTES_MIN: u64 = 1 << 20;
 /// A move must leave this percentage of its target free. A directory that has less gives up replicas.
 const FREE_PERCENT_MIN: u64 = 10;
+/// That margin is room to grow. So it needn't exceed the size of all the broker's replicas, or this size if they are smaller.
+const GROWTH_BYTES_MIN: u64 = 4 << 30;
 
 /// A directory that is online.
 #[derive(Clone, Debug)]
@@ -19,14 +21,8 @@ pub(super) struct Dir {
 }
 
 impl Dir {
-    fn margin(&self) -> u64 {
-        self.total_bytes / 100 * FREE_PERCENT_MIN
-    }
-
-    /// The bytes that replicas may take. Other files on the disk make it smaller.
-    fn capacity(&self) -> u128 {
-        let held: u64 = self.replicas.iter().map(|(_, bytes)| bytes).sum();
-        u128::from((held + self.free_bytes).saturating_sub(self.margin()).max(1))
+    fn replica_bytes(&self) -> u64 {
+        self.replicas.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
@@ -45,10 +41,14 @@ pub(super) fn plan(dirs: &[Dir], drained: Option<usize>) -> Vec<PlannedMove> {
     let weight = |bytes: u64| u128::from(bytes.max(REPLICA_BYTES_MIN));
     let mut loads: Vec<u128> =
         dirs.iter().map(|dir| dir.replicas.iter().map(|(_, bytes)| weight(*bytes)).sum()).collect();
+    let growth = dirs.iter().map(Dir::replica_bytes).sum::<u64>().max(GROWTH_BYTES_MIN);
+    let margin = |dir: &Dir| (dir.total_bytes / 100 * FREE_PERCENT_MIN).min(growth);
     // The space that a replica leaves is freed only later, so it doesn't count.
-    let mut room: Vec<u64> = dirs.iter().map(|dir| dir.free_bytes.saturating_sub(dir.margin())).collect();
-    let mut lack: Vec<u64> = dirs.iter().map(|dir| dir.margin().saturating_sub(dir.free_bytes)).collect();
-    let capacities: Vec<u128> = dirs.iter().map(Dir::capacity).collect();
+    let mut room: Vec<u64> = dirs.iter().map(|dir| dir.free_bytes.saturating_sub(margin(dir))).collect();
+    let mut lack: Vec<u64> = dirs.iter().map(|dir| margin(dir).saturating_sub(dir.free_bytes)).collect();
+    // Other files on the disk lower the bytes that replicas may take.
+    let capacity_of = |dir: &Dir| (dir.replica_bytes() + dir.free_bytes).saturating_sub(margin(dir)).max(1);
+    let capacities: Vec<u128> = dirs.iter().map(capacity_of).map(u128::from).collect();
     let (mut replicas, mut of_topic) = (Vec::new(), SortedMap::<(&str, usize), usize>::new());
     for (from, dir) in dirs.iter().enumerate() {
         for (place, bytes) in &dir.replicas {
@@ -137,6 +137,14 @@ mod tests {
             [],
             "not even empty replicas fit"
         );
+    }
+
+    #[test]
+    fn small_replicas_fit_on_a_large_disk_that_other_files_fill() {
+        let shared = |sizes: &[u64]| Dir { free_bytes: 50 * GIB, ..dir(1000, "a", sizes) };
+        assert_eq!(counts_after(&[shared(&[1; 4]), shared(&[])], None), [2, 2]);
+        assert_eq!(counts_after(&[shared(&[1; 4]), shared(&[])], Some(0)), [0, 4]);
+        assert_eq!(counts_after(&[shared(&[20; 4]), shared(&[])], Some(0)), [4, 0]);
     }
 
     #[test]
