@@ -4,7 +4,7 @@
 //! commits is then the same in each window. Slightly fewer and larger commits avoid the stalls. Stalls with another
 //! cause don't end that way, and the limit is dropped.
 
-use super::{SMALL_BYTES_MAX, THROTTLED_PERCENT, Window};
+use super::{LARGE_BYTES_MIN, THROTTLED_PERCENT, Window};
 
 /// Commits are never limited to fewer than this many per second.
 const COMMITS_PER_SECOND_MIN: u64 = 400;
@@ -36,7 +36,7 @@ impl CommitLimit {
     pub(super) fn update(&mut self, window: &Window) {
         let rate = window.commits_per_second + window.yielded_per_second;
         // When large commits stall, the disk is out of bandwidth, so committing less often wouldn't help.
-        let are_small = window.bytes_per_second <= rate * SMALL_BYTES_MAX as u64 * 2;
+        let are_small = window.bytes_per_second <= rate * LARGE_BYTES_MIN as u64;
         let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && are_small;
         let before = std::mem::replace(&mut self.stalled_rate, has_stalled.then_some(rate));
         self.rest = self.rest.saturating_sub(1);

@@ -83,7 +83,9 @@ impl SpareTime {
         };
         (self.shards, self.rest) = (window.spare_shards.max(1), self.rest.saturating_sub(1));
         let has_stalled = window.stalled_percent >= THROTTLED_PERCENT || is_full;
-        let is_to_blame = has_stalled && window.has_optional_work();
+        // A lower ceiling wouldn't end stalls that persist while optional work takes only its steady share.
+        let exceeds_steady = window.spare_bytes_per_second > self.ceiling / STEADY_SHARE;
+        let is_to_blame = has_stalled && window.has_optional_work() && exceeds_steady;
         // Optional work that has filled the disk makes a pause, which doesn't acquit it.
         self.stalled_windows =
             if is_to_blame || has_paused { self.stalled_windows + u32::from(is_to_blame) } else { 0 };

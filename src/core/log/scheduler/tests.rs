@@ -53,6 +53,14 @@ fn commits_stay_just_below_a_ration_of_operations_until_it_is_lifted() {
 }
 
 #[test]
+fn commits_of_100_kib_can_use_up_a_ration_of_operations() {
+    let mut shard = Shard::default();
+    shard.run(1, 100 << 10, 70, Duration::ZERO);
+    let (rate, stalled_percent) = shard.run(20, 100 << 10, 70, Duration::ZERO);
+    assert!(rate >= 600 && stalled_percent <= 2, "{rate} a second, {stalled_percent} %");
+}
+
+#[test]
 fn stalls_with_another_cause_cost_few_commits() {
     let (rate, _) = Shard::default().run(20, 4096, u64::MAX, SLICE / 4);
     let undisturbed = Shard::default().run(1, 4096, u64::MAX, Duration::ZERO).0;
@@ -132,6 +140,19 @@ fn work_that_can_wait_keeps_to_its_limits_on_an_idle_disk() {
         pause.as_secs_f32().round()
     });
     assert_eq!(pauses, [1.0, 1.0, 2.0], "two shards divide the bytes and the operations");
+}
+
+#[test]
+fn stalls_beside_little_optional_work_leave_the_spare_time_as_it_is() {
+    let (mut scheduler, mut totals) = (DiskScheduler::default(), CommitTotals::default());
+    for window in 1..=60 {
+        totals.commits += 150;
+        totals.bytes += 10_000_000;
+        totals.spare_bytes += 1_500_000;
+        totals.stalled_us += micros(WINDOW) / 2;
+        scheduler.end_window(WINDOW * window, vec![totals], 50);
+    }
+    assert_eq!(scheduler.traffic().spare_bytes_per_second / 1_000_000, 70);
 }
 
 /// A volume with one ration of bytes for reads and writes. Producers write 40 MB/s, optional work takes all that it may, and
