@@ -442,7 +442,8 @@ impl DiskScheduler {
                 return Duration::ZERO;
             }
             Background::Compaction | Background::Repair if !is_busy || self.spare.exists() => {
-                return self.spend_spare(bytes, operations, began, now);
+                // A step that the cache has served needn't wait until the disk has made up for earlier steps.
+                return if operations == 0 { took } else { self.spend_spare(bytes, operations, began, now) };
             }
             Background::Reclaiming | Background::Repair => took * if is_busy { 2 } else { 1 },
             Background::Compaction => took * 9,

@@ -45,7 +45,7 @@ impl CompactionPace {
         self.for_limit += Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / own_rate);
         self.for_others +=
             engine.pause_after(Background::Compaction, step.disk_bytes(), step.operations(), self.step_began);
-        arrears.note_read(step.read);
+        arrears.note_step(step);
         let mut is_behind = || arrears.is_behind(engine.journal.unwritten.dirtied_bytes());
         if is_behind() {
             self.for_others = Duration::ZERO;
