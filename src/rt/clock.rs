@@ -96,13 +96,24 @@ impl RunQueueClock {
 /// Whether a time service such as NTP synchronizes the machine's clock. `None` if the kernel doesn't report that.
 #[must_use]
 pub fn clock_is_synchronized() -> Option<bool> {
+    clock_state().map(|time| time.status & libc::STA_UNSYNC == 0)
+}
+
+/// The kernel's bound on the error of the wall clock. `None` unless a time service keeps the clock right.
+#[must_use]
+pub fn clock_error_max() -> Option<Duration> {
+    let time = clock_state().filter(|time| time.status & libc::STA_UNSYNC == 0)?;
+    Some(Duration::from_micros(time.maxerror.unsigned_abs()))
+}
+
+fn clock_state() -> Option<libc::timex> {
     // SAFETY: all zeros is a valid `timex`. With `modes` set to 0, the call only fills the structure and changes no
     // clock.
     let (state, time) = unsafe {
         let mut time: libc::timex = std::mem::zeroed();
         (libc::adjtimex(&raw mut time), time)
     };
-    (state >= 0).then_some(time.status & libc::STA_UNSYNC == 0)
+    (state >= 0).then_some(time)
 }
 
 /// Makes sleeps of the calling thread end on time: by default the kernel may delay them by up to 50 µs.

@@ -66,7 +66,9 @@ mod topology;
 mod world;
 
 pub use children::ChildProcesses;
-pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret, take_turns_with_shards};
+pub use clock::{
+    clock_error_max, clock_is_synchronized, give_way_to_shards, random_secret, take_turns_with_shards,
+};
 pub use conf::{RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use confinement::confine_process;
 pub use dir_lock::DirLock;
@@ -95,5 +97,5 @@ pub use start::{
 };
 pub use stop::{Stop, StopSignals, spawn_helper};
 pub use thread_waker::TickTrigger;
-pub use topology::restrict_processors;
+pub use topology::{physical_cores, restrict_processors};
 pub use world::RtWorld;

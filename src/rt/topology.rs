@@ -48,6 +48,16 @@ pub(super) fn describe(ids: &[usize], dirs: impl Iterator<Item = PathBuf>) -> Ve
     Kernel(Path::new("/")).describe(ids, &numbers.collect::<Vec<_>>())
 }
 
+/// The number of physical cores among the processors that this process may use.
+#[must_use]
+pub fn physical_cores() -> usize {
+    describe(&allowed_processors(), std::iter::empty())
+        .iter()
+        .map(|it| it.core)
+        .collect::<SortedSet<_>>()
+        .len()
+}
+
 /// The directory that has `sys` and `proc`.
 struct Kernel<'a>(&'a Path);
 

@@ -59,6 +59,8 @@ enum Fault {
     Throttle(i32),
     /// Stands still for a second when this batch arrives.
     Stop(usize),
+    /// Returns no records from this offset on.
+    Withhold(i64),
 }
 
 #[derive(Default)]
@@ -205,7 +207,9 @@ impl Cluster {
         let outcome = RunOutcome::read(&format!("{out}.json"));
         let outcome =
             outcome.unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&ran.stderr)));
-        for ending in ["json", "html", "hlog", "service.hgrm", "ack.hgrm", "delay.hgrm", "lag.hgrm"] {
+        for ending in
+            ["json", "html", "hlog", "service.hgrm", "ack.hgrm", "e2e.hgrm", "delay.hgrm", "lag.hgrm"]
+        {
             let _ = std::fs::remove_file(format!("{out}.{ending}"));
         }
         assert_eq!(ran.status.code(), Some(outcome.exit as i32), "{}", String::from_utf8_lossy(&ran.stderr));
@@ -348,7 +352,9 @@ fn write_response(
                 .map(|asked| {
                     let (leads, log) =
                         (state.leader(asked.partition) == node, &state.logs[asked.partition as usize]);
-                    let found = if leads { log.fetch(asked.fetch_offset) } else { Vec::new() };
+                    let withholds =
+                        matches!(state.fault, Fault::Withhold(from) if asked.fetch_offset >= from);
+                    let found = if leads && !withholds { log.fetch(asked.fetch_offset) } else { Vec::new() };
                     PartitionData {
                         partition_index: asked.partition,
                         error_code: if leads { 0 } else { NOT_LEADER },
@@ -480,8 +486,23 @@ fn what_is_refused_is_given_up_and_isnt_called_lost() {
     let outcome = cluster.run("refuse", &["--verify", "--in-flight", "1"]);
     let phase = outcome.judged_phases().next().expect("one phase");
     assert_eq!((phase.given_up + phase.acked.records, phase.errors["MESSAGE_TOO_LARGE"]), (600, 1));
+    assert_eq!(
+        (outcome.exit, phase.unfinished, phase.latencies["ack"].count),
+        (Exit::Failed, phase.given_up, 600)
+    );
     let verification = outcome.verification.as_ref().expect("it was verified");
     assert!(verification.good && verification.received == phase.acked.records, "{verification:?}");
+}
+
+#[test]
+fn records_that_never_reach_a_consumer_count_with_their_age_and_fail_the_run() {
+    let cluster = Cluster::start(Fault::Withhold(0), newest_versions);
+    let outcome = cluster.run("withhold", &["--consumers", "1", "--gate", "e2e.p50<20s"]);
+    let (phase, e2e) = (&outcome.phases[0], &outcome.phases[0].latencies["e2e"]);
+    assert_eq!(
+        (outcome.exit, phase.unreceived, e2e.count, outcome.gates[0].holds),
+        (Exit::Failed, 600, 600, false)
+    );
 }
 
 #[test]

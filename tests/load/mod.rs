@@ -1,4 +1,5 @@
 //! Tests of the program `ringlog-load`.
 
+mod applications;
 mod faults;
 mod runs;

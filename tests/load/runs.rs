@@ -12,15 +12,15 @@ use std::time::Duration;
 const DURATIONS: [&str; 7] = ["1s", "2s", "4s", "8s", "16s", "32s", "64s"];
 
 /// A broker with its own port and data folder. It is killed when dropped.
-struct Broker {
+pub(crate) struct Broker {
     process: Child,
     protocol: &'static str,
-    address: String,
+    pub(crate) address: String,
     dir: PathBuf,
 }
 
 impl Broker {
-    fn start(name: &str) -> Broker {
+    pub(crate) fn start(name: &str) -> Broker {
         Self::start_protocol(name, "PLAINTEXT")
     }
 
@@ -45,7 +45,7 @@ impl Broker {
     }
 
     /// Runs the load generator against this broker.
-    fn load(&self, arguments: &[&str]) -> Output {
+    pub(crate) fn load(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringlog-load"));
         let (first, rest) = arguments.split_first().expect("a subcommand");
         command.arg(first).args(["--bootstrap", &self.address, "--allow-saturated"]).args(rest);
@@ -53,7 +53,7 @@ impl Broker {
     }
 
     /// Runs the load generator with `--out`, and returns the outcome that it wrote.
-    fn outcome(&self, name: &str, arguments: &[&str]) -> RunOutcome {
+    pub(crate) fn outcome(&self, name: &str, arguments: &[&str]) -> RunOutcome {
         let out = self.path(name);
         let mut all = arguments.to_vec();
         all.extend(["--out", &out]);
@@ -88,7 +88,7 @@ impl Broker {
         }
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.dir.join(name).to_string_lossy().into_owned()
     }
 
@@ -116,7 +116,7 @@ fn is_serving(address: &str) -> bool {
 }
 
 /// The broker's program.
-fn ringlog() -> Command {
+pub(crate) fn ringlog() -> Command {
     let binary = Path::new(env!("CARGO_BIN_EXE_ringlog-load")).with_file_name("ringlog");
     assert!(binary.exists(), "there is no {}: run `cargo build` before this test", binary.display());
     Command::new(binary)
@@ -151,7 +151,7 @@ fn start(protocol: &str, address: &str, dir: &Path) -> Child {
 }
 
 /// The exit status and output of a program, for failure messages.
-fn output_of(ran: &Output) -> String {
+pub(crate) fn output_of(ran: &Output) -> String {
     format!(
         "{}\n{}{}",
         ran.status,
@@ -161,7 +161,7 @@ fn output_of(ran: &Output) -> String {
 }
 
 /// Runs the load generator without a broker.
-fn run_load_generator(arguments: &[&str]) -> Output {
+pub(crate) fn run_load_generator(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_ringlog-load"))
         .args(arguments)
         .output()

@@ -105,12 +105,18 @@ pub struct ClusterInfo {
     pub versions: Vec<(i16, i16, i16)>,
     /// Settings of one broker that differ from the defaults.
     pub config: Vec<(String, String)>,
+    /// All settings of that broker, and those of one topic with the prefix `topic `.
+    pub settings: SortedMap<String, String>,
     /// Reasons why some of the information is missing.
     pub notes: Vec<String>,
 }
 
 /// Collects information about a cluster. What can't be obtained becomes a note, never an error.
-pub async fn describe_cluster(connection: &mut BrokerConnection, topology: &Topology) -> ClusterInfo {
+pub async fn describe_cluster(
+    connection: &mut BrokerConnection,
+    topology: &Topology,
+    topic: Option<&String>,
+) -> ClusterInfo {
     let mut about = ClusterInfo {
         cluster_id: topology.cluster_id.clone().unwrap_or_default(),
         brokers: topology.brokers.clone(),
@@ -119,21 +125,25 @@ pub async fn describe_cluster(connection: &mut BrokerConnection, topology: &Topo
     };
     let node = topology.brokers.iter().find(|(_, broker)| broker.as_str() == connection.broker());
     let node = node.or(topology.brokers.iter().next()).map_or(0, |(id, _)| *id);
-    match broker_config(connection, node).await {
-        Ok(config) => about.config = config,
-        Err(error) => about.notes.push(error.to_string()),
+    let resources = [("", Resource::Broker(Some(node)))].into_iter();
+    for (prefix, resource) in resources.chain(topic.map(|name| ("topic ", Resource::Topic(name.clone())))) {
+        let described = connection.run(&settings::describe(&resource, None, false)).await;
+        for setting in described.inspect_err(|error| about.notes.push(error.to_string())).unwrap_or_default()
+        {
+            let name = format!("{prefix}{}", setting.name);
+            let value = match &setting.value {
+                Some(value) => value.to_string(),
+                None => if setting.is_sensitive { "(hidden)" } else { "" }.to_owned(),
+            };
+            if prefix.is_empty() && setting.config_source != DEFAULT_SOURCE {
+                about.config.push((name.clone(), value.clone()));
+            }
+            about.settings.insert(name, value);
+        }
+    }
+    about.notes.dedup();
+    if let Some(view) = topic.and_then(|name| topology.topics.get(name.as_str())) {
+        about.settings.insert("topic replicas".to_owned(), view.replication_factor.to_string());
     }
     about
-}
-
-/// The settings of a broker that differ from the defaults.
-async fn broker_config(
-    connection: &mut BrokerConnection,
-    node: i32,
-) -> Result<Vec<(String, String)>, ClientError> {
-    let all = connection.run(&settings::describe(&Resource::Broker(Some(node)), None, false)).await?;
-    let changed = all.iter().filter(|config| config.config_source != DEFAULT_SOURCE);
-    let value =
-        |value: &Option<Str>| value.as_ref().map_or_else(|| "(hidden)".to_owned(), ToString::to_string);
-    Ok(changed.map(|config| (config.name.to_string(), value(&config.value))).collect())
 }

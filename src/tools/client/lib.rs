@@ -8,7 +8,7 @@
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
 //! | `outbox` | the order of a producer's batches, with several requests in flight and with retries |
-//! | `fetch` | fetch requests |
+//! | `fetch` | fetch requests and their sessions |
 //! | `share`, `delivery` | a member of a share group, and the records that it acquires |
 
 mod admin;
@@ -26,13 +26,13 @@ pub use admin::{
 };
 pub use cluster::ClusterClient;
 pub use delivery::{Acknowledged, Acknowledgement, Delivery};
-pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
+pub use fetch::{FetchLimits, FetchRequests};
 pub use outbox::{Outbox, Written};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_admin::{CoordinatorType, SupportedApi, api};
 pub use ringlog_base::partition_of;
 pub use ringlog_connection::{BrokerPool, BrokerVersions, ClientError, code_name, connect_to_any};
-pub use security_settings::{ClientSecurity, bootstrap_servers, schema_registry};
+pub use security_settings::{ClientSecurity, bootstrap_servers, read_properties, schema_registry};
 pub use share::ShareMember;
 
 pub use ringlog_connection::{BrokerConnection, ConnectOptions, ConnectionParts};

@@ -105,6 +105,13 @@ impl ClientSecurity {
         Ok((parsed.tls.map(|files| files.read(|sources| sources.to_pem())).transpose()?, parsed.login))
     }
 
+    /// Whether a key of a properties file is about security or the schema registry, rather than about producing or consuming.
+    #[must_use]
+    pub fn covers(key: &str) -> bool {
+        SECURITY_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+            || SchemaRegistrySettings::KEYS.contains(&key)
+    }
+
     /// The credentials for a broker's HTTP pages, derived from these settings.
     #[must_use]
     pub fn page_login(&self) -> PageLogin {
@@ -204,7 +211,10 @@ pub fn bootstrap_servers(path: &str) -> Result<Option<String>, String> {
 }
 
 /// Reads a properties file, which must be private if it has a secret.
-fn read_properties(path: &str) -> Result<SortedMap<String, String>, String> {
+///
+/// # Errors
+/// A message for the user.
+pub fn read_properties(path: &str) -> Result<SortedMap<String, String>, String> {
     let usual = |(key, value): (String, String)| {
         let key = key.to_lowercase();
         (ALIASES.iter().find(|it| it.0 == key).map_or(key, |it| it.1.to_owned()), value)

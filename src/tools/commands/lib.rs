@@ -70,7 +70,7 @@ mod voters;
 pub use activity::AdminFlags;
 pub use confirm::ConfirmFlags;
 pub use doctor::Doctor;
-pub use target::{BrokerFlags, VARIABLES, check_client_settings};
+pub use target::{BrokerFlags, Target, VARIABLES, check_client_settings};
 
 use report::Report;
 use ringlog_base::escape::printable;

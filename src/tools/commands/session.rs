@@ -20,7 +20,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(world: RtWorld, target: &Target) -> Self {
-        let Target { bootstrap, admin, security } = target.clone();
+        let Target { bootstrap, admin, security, .. } = target.clone();
         let mut options = security.connect_options("ringlog-cli", Duration::from_secs(60));
         options.greeting_max = GREETING_MAX;
         let client = ClusterClient::new(&world, &options, &bootstrap);

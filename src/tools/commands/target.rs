@@ -42,12 +42,14 @@ pub struct BrokerFlags {
 
 /// The cluster that a command is for.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub struct Target {
     /// Never empty.
-    pub(crate) bootstrap: Vec<String>,
+    pub bootstrap: Vec<String>,
     /// The admin address of the context.
     pub(crate) admin: Option<String>,
-    pub(crate) security: ClientSecurity,
+    pub security: ClientSecurity,
+    /// The path of the properties file.
+    pub command_config: Option<String>,
 }
 
 /// The values of `RINGLOG_BOOTSTRAP` and `RINGLOG_CONTEXT`.
@@ -88,7 +90,10 @@ impl BrokerFlags {
     }
 
     /// Applies the variables and contexts, and reads the files that the settings refer to.
-    pub(crate) fn target(&self) -> Result<Target, String> {
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub fn target(&self) -> Result<Target, String> {
         let Context { mut bootstrap, admin, command_config, settings } =
             self.choose(&Variables::read(), &Contexts::load)?;
         if let Some(path) = command_config.as_deref().filter(|_| bootstrap.is_empty()) {
@@ -106,7 +111,12 @@ impl BrokerFlags {
         if bootstrap.is_empty() {
             bootstrap.push(format!("{DEFAULT_HOST}:{DEFAULT_PORT}"));
         }
-        Ok(Target { bootstrap, admin, security: ClientSecurity::new(command_config.as_deref(), &settings)? })
+        Ok(Target {
+            bootstrap,
+            admin,
+            security: ClientSecurity::new(command_config.as_deref(), &settings)?,
+            command_config,
+        })
     }
 
     /// The schema registry of the settings, or the one at `url`.

@@ -9,6 +9,7 @@
 //! | `engine` | threads, producers, consumers and churn |
 //! | `measure` | histograms, intervals, warm-up, saturation |
 //! | `interval_log` | the histograms of all intervals, in HdrHistogram's format |
+//! | `machines` | the merger of several machines' measurements |
 //! | `verify` | stamps, and the ledger of what was acknowledged and what came back |
 //! | `observe` | resource usage of brokers, disks and the machine, from /proc |
 
@@ -16,6 +17,7 @@ pub mod arrival;
 pub mod engine;
 pub mod interval_log;
 pub mod job;
+pub mod machines;
 pub mod measure;
 pub mod observe;
 pub mod shape;

@@ -3,6 +3,7 @@
 //!
 //! | folder | owns |
 //! |---|---|
+//! | `omb` | the files of OpenMessaging Benchmark |
 //! | `report` | the results of a run: JSON, text, an HTML page with charts |
 //! | `sink` | progress lines and percentile files |
 //! | `gate` | conditions that a run must meet, and JUnit XML |
@@ -12,5 +13,6 @@
 pub mod cli;
 pub mod compare;
 pub mod gate;
+pub mod omb;
 pub mod report;
 pub mod sink;

@@ -130,7 +130,10 @@ async fn connect(
     let security = security.map_err(|why| missing("--source-config", why))?;
     let own = mirror.bootstrap.iter().map(ToString::to_string).collect();
     let bootstrap = if flags.source.is_empty() { own } else { flags.source.clone() };
-    let mut source = Session::new(session.world.clone(), &Target { bootstrap, admin: None, security });
+    let mut source = Session::new(
+        session.world.clone(),
+        &Target { bootstrap, admin: None, command_config: None, security },
+    );
     let found = source.metadata(Some(&[])).await?.cluster_id.unwrap_or_default();
     if found != mirror.source_cluster {
         let why = format!(

@@ -159,6 +159,30 @@ impl Schedule {
         };
     }
 
+    /// Moves past the arrivals before `end`, but past at most `limit`. Calls `each` with their times and counts. Billions may
+    /// be overdue, so later arrivals are taken in growing groups, each with its earliest time.
+    pub fn take_until(&mut self, end: u64, limit: u64, each: &mut dyn FnMut(u64, u64)) {
+        let mut taken = 0;
+        while self.due < end && taken < limit {
+            let mut count = (1 + taken / 4096).min(limit - taken);
+            while self.due_after(count - 1) >= end {
+                count /= 2;
+            }
+            each(self.due, count);
+            (self.due, self.next) = (self.due_after(count - 1), self.next + (count - 1) * self.stride);
+            self.advance();
+            taken += count;
+        }
+    }
+
+    /// When the record is due that comes `count` records after the next. For random arrivals it is the expected time.
+    fn due_after(&self, count: u64) -> u64 {
+        match self.rate {
+            Rate::Poisson(rate) => self.due + ((count * self.stride) as f64 * SECOND / rate) as u64,
+            _ => self.rate.time_of((self.next + count * self.stride) as f64) as u64,
+        }
+    }
+
     /// Draws the time until the next record is due. In a Poisson process, this time is exponentially distributed.
     fn pause(&mut self) -> u64 {
         let Rate::Poisson(rate) = self.rate else { return 0 };
@@ -193,6 +217,17 @@ mod tests {
         assert_eq!(times.len(), 1000);
         assert!(times.windows(2).all(|pair| pair[1] - pair[0] == 1_000_000));
         assert_eq!(times, arrivals(&rate, 1, 1_000_000_000));
+    }
+
+    #[test]
+    fn a_billion_overdue_arrivals_are_counted_exactly_in_few_steps() {
+        for (limit, expected) in [(u64::MAX, 1_000_000_000), (12_345, 12_345)] {
+            let (mut steps, mut total) = (0, 0);
+            Schedule::new(&Rate::Fixed(2e7), 0, 2, 1).take_until(100_000_000_000, limit, &mut |_, count| {
+                (steps, total) = (steps + 1, total + count);
+            });
+            assert!(total == expected && steps < 100_000, "{total} in {steps} steps");
+        }
     }
 
     #[test]

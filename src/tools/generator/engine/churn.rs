@@ -18,22 +18,23 @@ use std::time::Duration;
 const CONNECTIONS_MAX: u32 = 10_000;
 
 /// Starts this thread's share of the churn.
-pub(super) fn start(ctx: &Rc<ThreadContext>, thread: u32) {
-    ctx.spawn_pending(async move |ctx| open_connections(ctx, thread).await);
-    let threads = u32::from(ctx.load.threads);
-    for group in (thread..ctx.load.groups).step_by(threads as usize) {
-        groups::start(ctx, group);
-    }
+pub(super) fn start(ctx: &Rc<ThreadContext>) {
+    ctx.spawn_pending(async move |ctx| open_connections(ctx).await);
+    ctx.own_clients(ctx.load.groups, 0).for_each(|group| groups::start(ctx, group));
 }
 
-async fn open_connections(ctx: &Rc<ThreadContext>, thread: u32) {
-    let rate = Rate::Fixed(f64::from(ctx.load.connections));
-    let mut schedule = Schedule::new(&rate, thread, u32::from(ctx.load.threads), ctx.load.seed);
+async fn open_connections(ctx: &Rc<ThreadContext>) {
+    let (rate, machine) = (Rate::Fixed(f64::from(ctx.load.connections)), ctx.load.machine);
+    let thread = ctx.thread * machine.count + machine.index;
+    let mut schedule =
+        Schedule::new(&rate, thread, u32::from(ctx.load.threads) * machine.count, ctx.load.seed);
     let mut nth = u64::from(thread);
     loop {
         let (now, due) = (ctx.now(), ctx.start.get() + schedule.due());
         if due >= ctx.end() || ctx.closing.get() {
-            return;
+            let start = ctx.start.get();
+            let mut count = |due, count| ctx.count_unfinished(start + due, count);
+            return schedule.take_until(ctx.end().saturating_sub(start), u64::MAX, &mut count);
         }
         if due > now {
             ctx.world.sleep(Duration::from_nanos(due - now).min(Duration::from_millis(10))).await;
@@ -69,19 +70,12 @@ async fn run_connection(ctx: &Rc<ThreadContext>, due: u64, nth: u64) {
         }
         Ok::<_, ClientError>(connection)
     };
-    let answer = asked.await;
-    let now = ctx.now();
-    {
-        let mut measures = ctx.measures.borrow_mut();
-        match &answer {
-            Ok(_) => {
-                measures.counts.churned += 1;
-                measures.service.saturating_record(now - began);
-                measures.ack.saturating_record(now - due);
-            }
-            Err(ClientError::Refused { code, .. }) => *measures.counts.errors.entry(*code).or_default() += 1,
-            Err(_) => measures.counts.disconnects += 1,
-        }
+    let answer = ctx.attempt((due, nth), asked).await.inspect_err(|error| ctx.count_error(error));
+    if answer.is_ok() {
+        let (now, mut measures) = (ctx.now(), ctx.measures.borrow_mut());
+        measures.counts.churned += 1;
+        measures.service.saturating_record(now - began);
+        measures.ack.saturating_record(now - due);
     }
     ctx.pending.set(ctx.pending.get() - 1);
     if let Ok(mut connection) = answer {
@@ -111,10 +105,11 @@ async fn produce_one(
     };
     let (topic, partition) = ctx.partitions[part];
     let now = ctx.now();
-    let mut open = ctx.batch_pool.open(now);
-    let stamp = RecordStamp { run: ctx.run, producer: u32::MAX, sequence: nth, due_ns: ctx.epoch_ns(now) };
-    ctx.batch_pool.push(&mut open, &super::batch_pool::NewRecord { stamp, key: Some(nth), due: None });
-    let timestamp = i64::try_from(ctx.epoch_ns(now) / 1_000_000).unwrap_or(0);
+    let mut open = ctx.open_batch(now);
+    let stamp =
+        RecordStamp { run: ctx.plan.run, producer: u32::MAX, sequence: nth, due_ns: ctx.epoch_ns(now) };
+    ctx.batch_pool.push(&mut open, &super::batch_pool::NewRecord { stamp, key: ctx.draw_key(), due: None });
+    let timestamp = ctx.timestamp(now);
     let batch = ctx.batch_pool.seal(
         open,
         part,

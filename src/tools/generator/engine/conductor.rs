@@ -1,11 +1,13 @@
 //! The conductor: a thread that merges the periodic measurements of all load threads, ends an automatic warm-up and
 //! reports progress.
 
+use super::backlog::{Backlog, BacklogEvent};
 use super::phase_state::{NEVER, PhaseState};
 use super::producer::nanos;
 use crate::job::{Load, Warmup};
 use crate::measure::{Measures, RunInterval, RunPart, Series, SteadyStateDetector, ThreadInterval, Totals};
 use crate::observe::ResourceMonitor;
+use crate::shape::SentShapes;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
@@ -22,6 +24,8 @@ pub struct PhaseRun {
     pub intervals: Vec<RunInterval>,
     /// The totals of the measured intervals.
     pub totals: Totals,
+    /// The sizes and keys of all records, including those of the warm-up.
+    pub shapes: SentShapes,
     /// Duration of the warm-up in seconds.
     pub warmup_seconds: f64,
     /// False if an automatic warm-up reached its time limit before the figures were steady.
@@ -39,6 +43,7 @@ pub(super) struct Conductor {
     duration: u64,
     sink: Box<dyn Sink>,
     became_steady: bool,
+    backlog: Option<Backlog>,
 }
 
 impl Conductor {
@@ -52,23 +57,32 @@ impl Conductor {
             duration: nanos(load.duration),
             sink,
             became_steady: true,
+            backlog: (load.hold_back > 0).then(|| Backlog::new(load)),
         }
     }
 
     /// Starts the conductor's thread.
-    pub(super) fn spawn(self, reports: Receiver<ThreadInterval>) -> JoinHandle<PhaseRun> {
+    pub(super) fn spawn(self, reports: Receiver<Option<ThreadInterval>>) -> JoinHandle<PhaseRun> {
         let named = std::thread::Builder::new().name("conductor".to_owned());
         named.spawn(move || self.conduct(&reports)).expect("a thread for the conductor")
     }
 
-    fn conduct(mut self, reports: &Receiver<ThreadInterval>) -> PhaseRun {
-        reports.iter().for_each(|interval| self.handle_interval(interval));
-        let (intervals, totals) = self.series.finish();
+    fn conduct(mut self, reports: &Receiver<Option<ThreadInterval>>) -> PhaseRun {
+        reports.iter().map_while(|it| it).for_each(|interval| self.handle_interval(interval));
+        let (intervals, totals) =
+            self.series.finish(&mut |interval, measures| self.sink.on_interval(interval, measures));
         let warmup_seconds = match self.phase.measured_from() {
             NEVER => 0.0,
             from => (from - self.phase.start()) as f64 / 1e9,
         };
-        PhaseRun { intervals, totals, warmup_seconds, steady: self.became_steady, interrupted: false }
+        PhaseRun {
+            intervals,
+            totals,
+            shapes: SentShapes::default(),
+            warmup_seconds,
+            steady: self.became_steady,
+            interrupted: false,
+        }
     }
 
     fn handle_interval(&mut self, interval: ThreadInterval) {
@@ -86,6 +100,11 @@ impl Conductor {
             return;
         };
         self.sink.on_interval(run_interval, &measures);
+        match self.backlog.as_mut().and_then(|backlog| backlog.add(&run_interval.counts)) {
+            Some(BacklogEvent::Built) => self.phase.release_consumers(),
+            Some(BacklogEvent::Drained) => self.phase.end_by((start + until).saturating_add(self.duration)),
+            None => {}
+        }
         if let (Warmup::Auto(max), true) = (self.warmup, from == NEVER) {
             let counts = &run_interval.counts;
             let flow = if counts.acked.records > 0 { counts.acked } else { counts.received };
@@ -95,7 +114,10 @@ impl Conductor {
             if steady || until >= nanos(max) {
                 self.became_steady = steady;
                 let from = start + until;
-                self.phase.start_measurement(from, from.saturating_add(self.duration));
+                self.phase.start_measurement(
+                    from,
+                    if self.backlog.is_some() { NEVER } else { from.saturating_add(self.duration) },
+                );
             }
         }
     }

@@ -2,17 +2,16 @@
 //! Kafka's consumer, it sends the next fetch before it processes the last response.
 
 use super::context::ThreadContext;
-use super::phase_state::NEVER;
-use crate::job::{Check, StopAt};
-use crate::verify::RecordStamp;
+use super::receipts::{Receipt, count_receipts};
+use crate::job::{StartAt, StopAt};
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::{
-    BrokerConnection, ClientError, FetchLimits, PartitionKey, PartitionToFetch, api, fetch_request,
-    start_offsets,
+    BrokerConnection, ClientError, FetchLimits, FetchRequests, PartitionKey, api, start_offsets,
 };
 use ringlog_io::Runtime as _;
-use ringlog_wire::batch::{BatchMeta, iter_batches, visit_records};
+use ringlog_rt::AutoResetEvent;
+use ringlog_wire::batch::iter_batches;
 use ringlog_wire::generated::FetchResponse;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,59 +22,55 @@ const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The position in a partition.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PartitionPosition {
+struct Position {
     /// Index of the partition among the run's partitions.
-    pub(super) part: usize,
+    part: usize,
     /// The next offset to read.
-    pub(super) offset: i64,
+    offset: i64,
     /// The offset to which the consumer rewinds when it rereads the partition.
-    pub(super) start_offset: i64,
-    /// The partition's end offset when reading began.
-    pub(super) end_offset: i64,
-}
-
-/// When a fetch request was sent, and when its response was received.
-#[derive(Clone, Copy)]
-struct FetchTimes {
-    sent_at: u64,
-    received_at: u64,
+    start_offset: i64,
 }
 
 /// A consuming client.
 pub(super) struct LoadConsumer {
-    ctx: Rc<ThreadContext>,
-    positions: RefCell<Vec<PartitionPosition>>,
-    /// Index into `positions` by partition.
-    index: SortedMap<PartitionKey, usize>,
+    pub(super) ctx: Rc<ThreadContext>,
+    subscription: usize,
+    positions: RefCell<SortedMap<PartitionKey, Position>>,
     /// The node IDs of the brokers for which this consumer has a fetch task.
     brokers: RefCell<SortedSet<i32>>,
     /// Rotates the order of the partitions in requests, so that no partition is always first.
     rotation: Cell<usize>,
-    is_done: Cell<bool>,
-    /// Whether reading starts again when the end is reached.
-    restarts_at_end: bool,
+    /// Set when a position has moved.
+    pub(super) has_moved: AutoResetEvent,
 }
 
 impl LoadConsumer {
-    pub(super) fn new(ctx: &Rc<ThreadContext>, positions: Vec<PartitionPosition>) -> Rc<Self> {
-        let index =
-            positions.iter().enumerate().map(|(at, position)| (ctx.partitions[position.part], at)).collect();
-        let restarts_at_end = !ctx.load.produces() && ctx.load.until == StopAt::Time;
-        Rc::new(LoadConsumer {
-            ctx: Rc::clone(ctx),
-            positions: RefCell::new(positions),
-            index,
-            brokers: RefCell::default(),
-            rotation: Cell::new(0),
-            is_done: Cell::new(false),
-            restarts_at_end,
-        })
+    /// Creates a consumer without partitions.
+    pub(super) fn new(ctx: &Rc<ThreadContext>, subscription: usize) -> Rc<Self> {
+        let (positions, brokers, rotation, has_moved) = Default::default();
+        Rc::new(LoadConsumer { ctx: Rc::clone(ctx), subscription, positions, brokers, rotation, has_moved })
+    }
+
+    /// Replaces the consumer's partitions. One without an offset is read from where the phase begins.
+    pub(super) fn assign(self: &Rc<Self>, parts: &mut dyn Iterator<Item = (usize, Option<i64>)>) {
+        let (ctx, target) = (&self.ctx, &self.ctx.plan.target);
+        let position = |(part, offset): (usize, Option<i64>)| {
+            let offset = offset.unwrap_or(target.first_offsets(ctx.load.from)[part]);
+            (ctx.partitions[part], Position { part, offset, start_offset: target.start_offsets[part] })
+        };
+        self.positions.replace(parts.map(position).collect());
+        self.start_fetching();
+    }
+
+    /// The next offset to read in each partition.
+    pub(super) fn offsets(&self) -> Vec<(PartitionKey, i64)> {
+        self.positions.borrow().iter().map(|(key, position)| (*key, position.offset)).collect()
     }
 
     /// Starts a task for each broker that leads one of the partitions and has no task yet.
     pub(super) fn start_fetching(self: &Rc<Self>) {
         let leaders: SortedSet<i32> =
-            self.positions.borrow().iter().map(|position| self.ctx.leaders.of(position.part)).collect();
+            self.positions.borrow().values().map(|position| self.ctx.leaders.of(position.part)).collect();
         for broker in leaders.into_iter().filter(|broker| *broker >= 0) {
             if self.brokers.borrow_mut().insert(broker) {
                 let consumer = Rc::clone(self);
@@ -84,29 +79,10 @@ impl LoadConsumer {
         }
     }
 
-    /// Whether all acknowledged records have been read.
-    pub(super) fn has_read_all_acked(&self) -> bool {
-        self.positions
-            .borrow()
-            .iter()
-            .all(|position| position.offset >= self.ctx.phase.acked_end(position.part))
-    }
-
-    /// Whether everything up to the end offsets has been read. Called at the start of a phase, to detect consumers that
-    /// have nothing to read.
-    pub(super) fn has_read_to_end(&self) -> bool {
-        let finished = self.positions.borrow().iter().all(|position| position.offset >= position.end_offset);
-        self.is_done.set(finished);
-        finished
-    }
-
     async fn fetch_from(self: Rc<Self>, broker: i32) {
         let ctx = Rc::clone(&self.ctx);
         while !ctx.closing.get() {
-            if let Some(address) = ctx.leaders.address(broker)
-                && let Ok(mut connection) =
-                    BrokerConnection::open(&ctx.world.shared(), &address, &ctx.connect_options).await
-            {
+            if let Ok(mut connection) = ctx.connect(broker).await {
                 let ended = self.fetch_until_closed(broker, &mut connection).await;
                 connection.close();
                 if ended.is_err() && !ctx.closing.get() {
@@ -123,261 +99,142 @@ impl LoadConsumer {
         broker: i32,
         connection: &mut BrokerConnection,
     ) -> Result<(), ClientError> {
-        let ctx = &self.ctx;
-        let load = &ctx.load;
+        let (ctx, load) = (&self.ctx, &self.ctx.load);
         let limits = FetchLimits {
             partition_bytes: load.fetch_bytes,
             bytes_max: load.fetch_max,
             bytes_min: load.fetch_min,
             wait: load.fetch_wait,
         };
-        while ctx.now() < ctx.start.get() && !ctx.closing.get() {
-            ctx.world.sleep(Duration::from_millis(1)).await;
-        }
-        let mut asked: Vec<PartitionToFetch> = Vec::new();
-        let mut asked_at = self.send_fetch(broker, connection, &limits, &mut asked).await?;
+        ctx.begun.wait().await;
+        let mut requests = FetchRequests::new(limits, load.fetch_sessions);
+        let mut sent = self.send_fetch(broker, connection, &mut requests).await?;
         while !ctx.closing.get() {
-            if asked.is_empty() {
+            let Some(sent_at) = sent else {
                 ctx.world.sleep(IDLE_PAUSE).await;
                 self.start_fetching();
-                asked_at = self.send_fetch(broker, connection, &limits, &mut asked).await?;
+                sent = self.send_fetch(broker, connection, &mut requests).await?;
                 continue;
-            }
+            };
             let answer: FetchResponse = connection.receive_response(api::FETCH).await?;
-            let times = FetchTimes { sent_at: asked_at, received_at: ctx.now() };
-            asked.clear();
-            let found = self.advance(&answer);
+            if ctx.closing.get() {
+                // These records have been counted as unreceived.
+                break;
+            }
+            let received_at = ctx.now();
+            requests.note_response(&answer);
+            let (receipts, out_of_range) = self.advance(&answer, &requests);
             if answer.throttle_time_ms > 0 {
                 let ms = u64::from(answer.throttle_time_ms.unsigned_abs());
                 ctx.measures.borrow_mut().counts.throttled_ms += ms;
                 ctx.world.sleep(Duration::from_millis(ms)).await;
             }
-            self.reset_out_of_range(connection, &answer).await?;
-            asked_at = self.send_fetch(broker, connection, &limits, &mut asked).await?;
-            self.check_batches(&found, times);
+            let next = async {
+                self.reset(connection, &out_of_range).await?;
+                self.send_fetch(broker, connection, &mut requests).await
+            };
+            // The positions have moved, so the records must count even if the connection has failed meanwhile.
+            let next = next.await;
+            count_receipts(ctx, &receipts, sent_at, received_at);
+            receipts
+                .iter()
+                .for_each(|it| ctx.phase.note_read(self.subscription, it.part, it.upto, ctx.now()));
+            sent = next?;
         }
         Ok(())
     }
 
-    /// Sends a fetch for all partitions that this broker leads and returns the time at which it was sent.
+    /// Sends a fetch for all partitions that this broker leads, and returns the time. `None` if there is nothing to fetch.
     async fn send_fetch(
         &self,
         broker: i32,
         connection: &mut BrokerConnection,
-        limits: &FetchLimits,
-        asked: &mut Vec<PartitionToFetch>,
-    ) -> Result<u64, ClientError> {
-        let ctx = &self.ctx;
-        let now = ctx.now();
-        {
-            let positions = self.positions.borrow();
-            let mine = |position: &&PartitionPosition| {
-                ctx.leaders.of(position.part) == broker && !self.is_read(position)
-            };
-            asked.extend(positions.iter().filter(mine).map(|position| PartitionToFetch {
-                partition: ctx.partitions[position.part],
-                offset: position.offset,
-            }));
+        requests: &mut FetchRequests,
+    ) -> Result<Option<u64>, ClientError> {
+        let (ctx, now) = (&self.ctx, self.ctx.now());
+        let is_wanted = |position: &Position| {
+            let is_read = ctx.load.until == StopAt::End && position.offset >= self.end_offset(position);
+            ctx.leaders.of(position.part) == broker && !is_read
+        };
+        let mut wanted = Vec::from_iter(
+            self.positions.borrow().iter().filter(|(_, it)| is_wanted(it)).map(|(key, it)| (*key, it.offset)),
+        );
+        if wanted.is_empty() || ctx.load.hold_back > 0 && ctx.phase.holds_consumers(now) {
+            return Ok(None);
         }
-        if asked.is_empty() {
-            return Ok(now);
-        }
-        let turn = self.rotation.get();
-        self.rotation.set(turn.wrapping_add(1));
-        let at = turn % asked.len();
-        asked.rotate_left(at);
-        if ctx.topics.len() > 1 {
-            asked.order_by_key(|wanted| wanted.partition.0);
-        }
-        let request = fetch_request(limits, &ctx.topics, asked);
-        connection.send_request(api::FETCH, &request).await?;
-        Ok(now)
+        let turn = self.rotation.replace(self.rotation.get().wrapping_add(1)) % wanted.len();
+        wanted.rotate_left(turn);
+        connection.send_request(api::FETCH, &requests.next(&ctx.topics, &wanted)).await?;
+        Ok(Some(now))
     }
 
-    /// Whether a partition has been read completely.
-    fn is_read(&self, position: &PartitionPosition) -> bool {
-        self.ctx.load.until == StopAt::End && position.offset >= position.end_offset
+    /// The partition's end offset when the phase began.
+    fn end_offset(&self, position: &Position) -> i64 {
+        self.ctx.plan.target.end_offsets[position.part]
     }
 
-    /// Advances the offsets past the received batches. Returns the batches with their partition and their first new
-    /// offset. After a leader change, two tasks may briefly read the same partition, and records must not count twice.
-    fn advance(&self, answer: &FetchResponse) -> Vec<(usize, i64, Bytes)> {
-        let ctx = &self.ctx;
-        let mut found = Vec::new();
+    /// Moves the positions past the received batches. Also returns the partitions whose offsets are out of range.
+    fn advance(&self, answer: &FetchResponse, requests: &FetchRequests) -> (Vec<Receipt>, Vec<PartitionKey>) {
+        let (ctx, load) = (&self.ctx, &self.ctx.load);
+        let rereads = !load.produces() && (load.from, load.until) == (StartAt::Beginning, StopAt::Time);
+        let (mut receipts, mut out_of_range) = (Vec::new(), Vec::new());
         let mut positions = self.positions.borrow_mut();
         for topic in &answer.responses {
-            let Some(nth) = topic_index(ctx, topic.topic.as_bytes()) else { continue };
+            let Some(nth) = ctx.topic_index(topic.topic.as_bytes()) else { continue };
             for data in &topic.partitions {
                 let key = (nth, data.partition_index);
-                let Some(position) = self.index.get(&key).and_then(|at| positions.get_mut(*at)) else {
-                    continue;
-                };
+                // A rebalance, or the task for a new leader, may have moved the position since the request.
+                let position =
+                    positions.get_mut(&key).filter(|it| requests.asked_offset(key) == Some(it.offset));
+                let Some(position) = position else { continue };
+                if data.error_code == ErrorCode::OffsetOutOfRange.code() {
+                    out_of_range.push(key);
+                }
                 if data.error_code != 0 {
                     *ctx.measures.borrow_mut().counts.errors.entry(data.error_code).or_default() += 1;
                     ctx.leaders.refresh();
                     continue;
                 }
-                let Some(bytes) = data.records.as_ref().map(|records| joined(&records.0)) else { continue };
-                if let Some(next) = iter_batches(&bytes).map(|(_, meta)| meta.last_offset() + 1).last() {
-                    found.push((position.part, position.offset, bytes));
-                    position.offset = position.offset.max(next);
+                let Some(batches) = data.records.as_ref().map(|records| joined(&records.0)) else { continue };
+                if let Some(upto) = iter_batches(&batches).map(|(_, meta)| meta.last_offset() + 1).last() {
+                    receipts.push(Receipt { part: position.part, from: position.offset, upto, batches });
+                    position.offset = position.offset.max(upto);
+                    self.has_moved.set();
                 }
-                if self.restarts_at_end && position.offset >= position.end_offset {
+                if rereads && position.offset >= self.end_offset(position) {
                     position.offset = position.start_offset;
                 }
             }
         }
-        if self.ctx.load.until == StopAt::End
-            && positions.iter().all(|position| position.offset >= position.end_offset)
-            && !self.is_done.replace(true)
-        {
-            ctx.phase.consumer_done(ctx.now());
-        }
-        found
+        (receipts, out_of_range)
     }
 
-    /// Continues at the log start offset if the records at the current offset have been deleted.
-    async fn reset_out_of_range(
+    /// Continues at the log start offset in partitions whose records at the current offset have been deleted.
+    async fn reset(
         &self,
         connection: &mut BrokerConnection,
-        answer: &FetchResponse,
+        keys: &[PartitionKey],
     ) -> Result<(), ClientError> {
-        let ctx = &self.ctx;
-        let out = |code: i16| ErrorCode::from_code(code) == Some(ErrorCode::OffsetOutOfRange);
-        let mut gone = Vec::new();
-        for topic in &answer.responses {
-            let Some(nth) = topic_index(ctx, topic.topic.as_bytes()) else { continue };
-            let lost = topic.partitions.iter().filter(|data| out(data.error_code));
-            gone.extend(lost.map(|data| (nth, data.partition_index)));
-        }
-        if gone.is_empty() {
+        if keys.is_empty() {
             return Ok(());
         }
-        let firsts = start_offsets(connection, &ctx.topics, &gone).await?;
-        for position in self.positions.borrow_mut().iter_mut() {
-            if let Some(first) = firsts.get(&ctx.partitions[position.part]) {
-                position.offset = *first;
-                position.start_offset = *first;
+        let ctx = &self.ctx;
+        for (key, first) in start_offsets(connection, &ctx.topics, keys).await? {
+            let mut positions = self.positions.borrow_mut();
+            let Some(position) = positions.get_mut(&key) else { continue };
+            if ctx.plan.track_receipts {
+                ctx.ledger.borrow_mut().skip(position.part as u32, position.offset..first);
             }
+            if ctx.plan.awaits_receipts() {
+                // These records of the phase will never arrive. None was due before its start.
+                let missed =
+                    u64::try_from(first - position.offset.max(self.end_offset(position))).unwrap_or(0);
+                ctx.count_unreceived(ctx.start.get(), missed);
+            }
+            (position.offset, position.start_offset) = (first, first);
+            ctx.phase.note_read(self.subscription, position.part, first, ctx.now());
         }
         Ok(())
-    }
-
-    /// Counts and checks the received batches.
-    fn check_batches(&self, found: &[(usize, i64, Bytes)], times: FetchTimes) {
-        let ctx = &self.ctx;
-        let (mut records, mut bytes) = (0, 0);
-        for (part, wanted, range) in found {
-            for (at, meta) in iter_batches(range) {
-                if meta.is_control() {
-                    continue;
-                }
-                let batch = &range[at..at + meta.bytes];
-                let (more, size) = self.check_batch(*part, *wanted, times.received_at, &meta, batch);
-                records += more;
-                bytes += size;
-            }
-        }
-        if records == 0 {
-            return;
-        }
-        let mut measures = ctx.measures.borrow_mut();
-        measures.counts.received.add(records, bytes);
-        if !ctx.load.produces() {
-            measures.service.saturating_record(times.received_at.saturating_sub(times.sent_at));
-        }
-    }
-
-    /// Checks a batch. Returns its number of records and the size of their values, or of the whole batch if the records
-    /// aren't decoded.
-    fn check_batch(
-        &self,
-        part: usize,
-        wanted: i64,
-        received_at: u64,
-        meta: &BatchMeta,
-        batch: &[u8],
-    ) -> (u64, u64) {
-        let ctx = &self.ctx;
-        let check = ctx.load.check;
-        if check != Check::None && !meta.crc_fits(batch) {
-            let what = format!("partition {part}: the batch at offset {} has a wrong CRC", meta.base_offset);
-            ctx.ledger.borrow_mut().add_corrupt(what);
-            return (u64::from(meta.count.unsigned_abs()), meta.bytes as u64);
-        }
-        if check != Check::Records {
-            return (u64::from(meta.count.unsigned_abs()), meta.bytes as u64);
-        }
-        let mut checked = RecordCheck { part, received_at, records: 0, bytes: 0, consecutive: None };
-        let visited = visit_records(batch, |record| {
-            if record.offset >= wanted {
-                checked.check_record(ctx, record.offset, record.value.unwrap_or_default());
-            }
-        });
-        checked.flush_to_ledger(ctx);
-        if visited.is_err() {
-            let what = format!("partition {part}: the batch at offset {} can't be read", meta.base_offset);
-            ctx.ledger.borrow_mut().add_corrupt(what);
-        }
-        (checked.records, checked.bytes)
-    }
-}
-
-/// Verification state while a batch's records are read. Consecutive records of one producer are added to the ledger of
-/// received records as one range.
-struct RecordCheck {
-    part: usize,
-    received_at: u64,
-    records: u64,
-    bytes: u64,
-    /// Producer, first number and count of the latest records with consecutive numbers.
-    consecutive: Option<(u32, u64, u64)>,
-}
-
-impl RecordCheck {
-    fn check_record(&mut self, ctx: &ThreadContext, offset: i64, value: &[u8]) {
-        self.records += 1;
-        self.bytes += value.len() as u64;
-        let Some(stamp) = RecordStamp::read(value) else { return ctx.ledger.borrow_mut().count_foreign() };
-        if stamp.run != ctx.run {
-            return ctx.ledger.borrow_mut().count_foreign();
-        }
-        if !RecordStamp::has_valid_checksum(value) {
-            let part = self.part;
-            return ctx
-                .ledger
-                .borrow_mut()
-                .add_corrupt(format!("partition {part}: the record at offset {offset} is damaged"));
-        }
-        let due = stamp.due_ns.saturating_sub(ctx.world.start_epoch_ns());
-        if stamp.due_ns >= ctx.epoch_ns(ctx.start.get()) && ctx.start.get() != NEVER {
-            ctx.measures.borrow_mut().e2e.saturating_record(self.received_at.saturating_sub(due));
-        }
-        match &mut self.consecutive {
-            Some((producer, first, count))
-                if *producer == stamp.producer && *first + *count == stamp.sequence =>
-            {
-                *count += 1
-            }
-            _ => {
-                self.flush_to_ledger(ctx);
-                self.consecutive = Some((stamp.producer, stamp.sequence, 1));
-            }
-        }
-    }
-
-    fn flush_to_ledger(&mut self, ctx: &ThreadContext) {
-        if let Some((producer, first, count)) = self.consecutive.take().filter(|_| ctx.track_receipts) {
-            let part = u32::try_from(self.part).unwrap_or(0);
-            ctx.ledger.borrow_mut().receive(part, producer, first, count);
-        }
-    }
-}
-
-fn topic_index(ctx: &ThreadContext, name: &[u8]) -> Option<u32> {
-    match &ctx.topics[..] {
-        [only] => (only.as_bytes() == name).then_some(0),
-        _ => ctx.topic_indexes.get(name).copied(),
     }
 }
 

@@ -9,26 +9,34 @@
 //! | `context` | state shared by the clients of one thread |
 //! | `producer` | a producer: records into batches, batches into requests, retries |
 //! | `sender` | a producer's connection to one broker |
-//! | `batch_pool` | prepared batches |
-//! | `consumer` | a consumer |
+//! | `batch_pool`, `templates`, `drawn` | batches: copies of prepared ones, or with a value drawn for each record |
+//! | `consumer`, `receipts` | a consumer, and the checks of what it receives |
+//! | `subscriber`, `membership` | a consumer's part in its group, and the group protocol |
+//! | `backlog` | when consumers that are held back go on |
 //! | `leaders` | the leader of each partition |
 //! | `churn`, `groups` | connections and group members that come and go |
 //! | `transactions` | producers that run one transaction after the other |
 //! | `share` | the members of a share group |
 //! | `setup` | topics and offsets before and after a run |
 
+mod backlog;
 mod batch_pool;
 mod churn;
 mod conductor;
 mod consumer;
 mod context;
+mod drawn;
 mod groups;
 mod leaders;
+mod membership;
 mod phase_state;
 mod producer;
+mod receipts;
 mod sender;
 mod setup;
 mod share;
+mod subscriber;
+mod templates;
 mod thread;
 mod transactions;
 
@@ -36,11 +44,11 @@ pub use conductor::{PhaseRun, Sink};
 pub use setup::TargetTopics;
 pub use share::{SharePlan, ShareRun};
 
-use crate::job::{Load, Warmup};
+use crate::job::{Load, Machine, StopAt, Warmup};
 use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
 use conductor::Conductor;
-use phase_state::PhaseState;
+use phase_state::{PhaseState, Reading};
 use ringlog_admin::partitions::LATEST;
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
@@ -50,7 +58,7 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use thread::NextSequences;
+use thread::{NextSequences, ThreadResults};
 
 /// An error that ends a run.
 #[derive(Debug)]
@@ -83,13 +91,27 @@ struct PhasePlan {
     load: Load,
     target: TargetTopics,
     phase: Arc<PhaseState>,
-    reports: Sender<ThreadInterval>,
+    /// `None` ends the conductor.
+    reports: Sender<Option<ThreadInterval>>,
     run: u32,
+    /// Counts the phases of the run, so that each has groups of its own.
+    number: u32,
+    /// The machine's part in the whole run, whereas it reads all partitions for verification.
+    machine: Machine,
     track_acks: bool,
     track_receipts: bool,
-    /// The offsets at which consumers start, by partition.
-    start_offsets: Vec<i64>,
     next_sequences: NextSequences,
+}
+
+impl PhasePlan {
+    fn group_name(&self, group: u32) -> String {
+        format!("ringlog-load-{:08x}-{}-{group}", self.run, self.number)
+    }
+
+    /// Whether this machine can tell that consumers have read all records. For several machines, only their merged counts can.
+    fn awaits_receipts(&self) -> bool {
+        self.load.reads_what_it_sends() && self.load.machine.count == 1
+    }
 }
 
 /// What a phase records in the ledger for verification.
@@ -106,6 +128,10 @@ pub struct Engine {
     run: u32,
     target: TargetTopics,
     ledger: RecordLedger,
+    machine: Machine,
+    phases: u32,
+    /// The names of the subscriptions' groups.
+    groups: Vec<String>,
 }
 
 impl Engine {
@@ -118,11 +144,22 @@ impl Engine {
         let (run, target) = run_on_one_thread(load, move |world| {
             let load = wanted.clone();
             async move {
-                let run = world.random() as u32;
+                // The machines of a run must agree without talking to each other.
+                let run = match load.start_at.filter(|_| load.machine.count > 1) {
+                    Some(at) => crc32c::crc32c(format!("{at} {}", load.topic).as_bytes()),
+                    None => world.random() as u32,
+                };
                 Ok((run, setup::prepare(&world, &load, run).await?))
             }
         })?;
-        Ok(Engine { run, target, ledger: RecordLedger::default() })
+        Ok(Engine {
+            run,
+            target,
+            ledger: RecordLedger::default(),
+            machine: load.machine,
+            phases: 0,
+            groups: Vec::new(),
+        })
     }
 
     /// The topics that the run writes to and reads from.
@@ -146,11 +183,17 @@ impl Engine {
         ledger_options: LedgerOptions,
         sink: Box<dyn Sink>,
     ) -> Result<PhaseRun, EngineError> {
-        if load.consumes() && !self.target.partitions.is_empty() {
+        if load.consumes() && self.phases > 0 && !self.target.partitions.is_empty() {
             self.refresh_end_offsets(load)?;
         }
-        let (threads, partitions) = (u32::from(load.threads), self.target.partitions.len());
-        let phase = Arc::new(PhaseState::new(threads, partitions, planned_measurement(load)));
+        self.phases += 1;
+        let reading = Reading {
+            subscriptions: load.readers(),
+            first_offsets: self.target.first_offsets(load.from),
+            end_offsets: &self.target.end_offsets,
+            stops: load.consumes() && load.until == StopAt::End,
+        };
+        let phase = Arc::new(PhaseState::new(load.threads.into(), &reading, planned_measurement(load)));
         let (reports, received) = channel();
         let conductor = Conductor::new(load, Arc::clone(&phase), sink);
         let conductor = conductor.spawn(received);
@@ -160,17 +203,20 @@ impl Engine {
             phase: Arc::clone(&phase),
             reports,
             run: self.run,
+            number: self.phases,
+            machine: self.machine,
             track_acks: ledger_options.acks,
             track_receipts: ledger_options.receipts,
-            start_offsets: self.target.start_offsets.clone(),
             next_sequences: self.next_sequences(load),
         });
+        self.groups.extend((0..load.subscriptions * load.topic_sets()).map(|group| plan.group_name(group)));
         let ended = run_threads(load, &plan);
-        // The conductor ends when the last sender is dropped.
-        drop(plan);
+        let _ = plan.reports.send(None);
         let mut run = conductor.join().expect("the conductor doesn't panic");
-        for ledger in ended? {
-            self.ledger.merge(&ledger?);
+        for thread in ended? {
+            let (ledger, shapes) = thread?;
+            self.ledger.merge(&ledger);
+            run.shapes.merge(&shapes);
         }
         run.interrupted |= is_stopped(load);
         Ok(run)
@@ -213,15 +259,15 @@ impl Engine {
         next
     }
 
-    /// Deletes the topics that were created for the run.
+    /// Deletes the topics that were created for the run, and then its groups.
     ///
     /// # Errors
     /// A broker can't be reached or returned an error.
     pub fn delete_topics(&self, load: &Load) -> Result<(), EngineError> {
-        let (wanted, target) = (load.clone(), self.target.clone());
+        let all = (load.clone(), self.target.clone(), self.groups.clone());
         run_on_one_thread(load, move |world| {
-            let (load, target) = (wanted.clone(), target.clone());
-            async move { Ok(setup::delete_topics(&world, &load, &target).await?) }
+            let (load, target, groups) = all.clone();
+            async move { Ok(setup::delete_topics(&world, &load, &target, &groups).await?) }
         })
     }
 }
@@ -231,7 +277,9 @@ impl Engine {
 fn planned_measurement(load: &Load) -> Option<std::ops::Range<u64>> {
     let Warmup::Fixed(warmup) = load.warmup else { return None };
     let from = producer::nanos(warmup).next_multiple_of(producer::nanos(load.interval));
-    Some(from..from.saturating_add(producer::nanos(load.duration)))
+    // The conductor sets the end when the backlog is drained.
+    let length = if load.hold_back > 0 { phase_state::NEVER } else { producer::nanos(load.duration) };
+    Some(from..from.saturating_add(length))
 }
 
 fn is_stopped(load: &Load) -> bool {
@@ -266,7 +314,7 @@ where
 fn run_threads(
     load: &Load,
     plan: &Arc<PhasePlan>,
-) -> Result<Vec<Result<RecordLedger, ClientError>>, EngineError> {
+) -> Result<Vec<Result<ThreadResults, ClientError>>, EngineError> {
     let plan = Arc::clone(plan);
     ringlog_rt::run::<(), _, _, _>(&conf(load, load.threads), move |shard, world, _| {
         thread::run(world, u32::from(shard.0), Arc::clone(&plan))

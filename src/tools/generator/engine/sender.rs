@@ -19,9 +19,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Maximum number of connections that one thread opens at the same time.
-const CONNECTING_MAX: u32 = 64;
-
 /// The read timeout of a connection, which is effectively infinite. `close_if_overdue` detects overdue responses.
 const READ_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 
@@ -95,7 +92,7 @@ impl BrokerSender {
         let ctx = &producer.ctx;
         let mut pause = CONNECT_PAUSE;
         while !ctx.closing.get() {
-            let connected = self.connect(ctx).await;
+            let connected = ctx.connect(self.broker).await.map(BrokerConnection::into_parts);
             self.has_tried_to_connect.set(true);
             match connected {
                 Ok(parts) => {
@@ -121,20 +118,6 @@ impl BrokerSender {
         }
     }
 
-    async fn connect(&self, ctx: &ThreadContext) -> Result<ConnectionParts, ClientError> {
-        while ctx.connecting.get() >= CONNECTING_MAX {
-            ctx.world.sleep(Duration::from_millis(1)).await;
-        }
-        let Some(address) = ctx.leaders.address(self.broker) else {
-            let broker = format!("{} (node id)", self.broker);
-            return Err(ClientError::Unreachable { broker, why: "the cluster doesn't list it".to_owned() });
-        };
-        ctx.connecting.set(ctx.connecting.get() + 1);
-        let connection = BrokerConnection::open(&ctx.world.shared(), &address, &ctx.connect_options).await;
-        ctx.connecting.set(ctx.connecting.get() - 1);
-        connection.map(BrokerConnection::into_parts)
-    }
-
     /// Sends requests until the connection ends.
     async fn serve(self: &Rc<Self>, producer: &Rc<LoadProducer>, parts: ConnectionParts) {
         let ctx = &producer.ctx;
@@ -142,10 +125,16 @@ impl BrokerSender {
         let Ok(version) = versions.pick(api::PRODUCE, "") else { return };
         let load = &ctx.load;
         let timeout = i32::try_from(load.request_timeout.as_millis()).unwrap_or(i32::MAX);
-        let mut encoder =
-            ProduceEncoder::new(version, &load.client_id, load.acks.number(), timeout, &ctx.topics);
+        let mut encoder = ProduceEncoder::new(
+            version,
+            &load.client_id,
+            load.acks.number(),
+            timeout,
+            &ctx.topics[producer.topics.clone()],
+        );
         self.generation.set(self.generation.get() + 1);
         self.broken.set(false);
+        ctx.begun.wait().await;
         self.ready_since.set(ctx.now());
         if load.in_flight == 1 && load.acks != Acks::None {
             self.send_and_wait(producer, &mut encoder, &mut *reader, &mut *writer).await;
@@ -187,7 +176,7 @@ impl BrokerSender {
         let ctx = &producer.ctx;
         while !self.broken.get() && !ctx.closing.get() {
             let now = ctx.now();
-            let held = ctx.start.get().max(self.throttled_until.get());
+            let held = self.throttled_until.get();
             if now < held {
                 ctx.world.sleep(Duration::from_nanos((held - now).min(10_000_000))).await;
                 continue;
@@ -207,7 +196,7 @@ impl BrokerSender {
                 if !batches.is_empty() {
                     requests.last = requests.last.wrapping_add(1) & i32::MAX;
                     self.count_sent(ctx, &batches, now);
-                    write_request(ctx, encoder, requests.last, &mut batches, &mut requests.pieces);
+                    write_request(producer, encoder, requests.last, &mut batches, &mut requests.pieces);
                     let request = InFlightRequest { correlation: requests.last, sent: now, batches };
                     return Some(self.send(producer, request, writer, &mut requests.pieces).await);
                 }
@@ -228,16 +217,14 @@ impl BrokerSender {
     ) -> bool {
         let ctx = &producer.ctx;
         let began = request.sent;
-        if ctx.load.acks == Acks::None {
-            let sent = writer.send(pieces).await.is_ok();
-            let error = if sent { Some(0) } else { None };
-            let now = ctx.now();
-            self.finish(producer, request.batches, now, |_, _| (error, -1));
-            return sent;
-        }
         self.in_flight.borrow_mut().push_back(request);
         let sent = writer.send(pieces).await.is_ok();
         let now = ctx.now();
+        if let Some(request) =
+            self.in_flight.borrow_mut().pop_back_if(|_| sent && ctx.load.acks == Acks::None)
+        {
+            self.finish(producer, request.batches, now, |_, _| (Some(0), -1));
+        }
         if writer.has_waited() && now - began > SEND_NS_MAX {
             self.ready_since.set(now);
         }
@@ -315,7 +302,7 @@ impl BrokerSender {
         answers.clear();
         let expected = request.correlation == i32::from_be_bytes(*head);
         let walked = decode_produce_response(body, version, |topic, answer| {
-            answers.push((topic_index(ctx, topic), answer))
+            answers.push((ctx.topic_index(topic).unwrap_or(u32::MAX), answer))
         });
         let throttle = walked.unwrap_or(0);
         if full {
@@ -356,12 +343,18 @@ impl BrokerSender {
     }
 
     /// Fails all requests in flight, because the connection has ended.
-    fn fail_in_flight(&self, producer: &Rc<LoadProducer>) {
+    pub(super) fn fail_in_flight(&self, producer: &Rc<LoadProducer>) {
         let now = producer.ctx.now();
         let requests = std::mem::take(&mut *self.in_flight.borrow_mut());
         for request in requests {
             self.finish(producer, request.batches, now, |_, _| (None, -1));
         }
+    }
+
+    /// Call this when batches may be sent that had to wait for the broker, so that their wait doesn't count as lag.
+    pub(super) fn resume(&self, now: u64) {
+        self.ready_since.update(|since| since.max(now));
+        self.wake.set();
     }
 
     /// Ends the connection if the response to its oldest request is overdue.
@@ -401,27 +394,20 @@ impl BrokerSender {
     }
 }
 
-fn topic_index(ctx: &ThreadContext, name: &[u8]) -> u32 {
-    if let [only] = &ctx.topics[..] {
-        return if only.as_bytes() == name { 0 } else { u32::MAX };
-    }
-    let place = ctx.topic_indexes.get(name).copied();
-    place.unwrap_or(u32::MAX)
-}
-
 fn write_request(
-    ctx: &ThreadContext,
+    producer: &LoadProducer,
     encoder: &mut ProduceEncoder,
     correlation: i32,
     batches: &mut [SealedBatch],
     pieces: &mut Vec<Bytes>,
 ) {
-    if ctx.topics.len() > 1 {
+    let ctx = &producer.ctx;
+    if producer.topics.len() > 1 {
         batches.order_by_key(|batch| ctx.partitions[batch.part]);
     }
     let list = batches.iter().map(|batch| {
         let (topic, partition) = ctx.partitions[batch.part];
-        (topic, partition, batch.pieces())
+        (topic - producer.topics.start as u32, partition, batch.pieces())
     });
     encoder.write(correlation, list, pieces);
 }

@@ -1,6 +1,8 @@
 //! Prepares a run and cleans up after it: creates and deletes topics, waits for leaders and requests offsets.
 
-use crate::job::Load;
+use crate::job::{Load, StartAt};
+use crate::verify::Cleanup;
+use ringlog_admin::groups;
 use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
 use ringlog_admin::topics::new_topic;
 use ringlog_admin::topology::{TopicView, Topology};
@@ -36,6 +38,15 @@ pub struct TargetTopics {
     pub end_offsets: Vec<i64>,
     /// Information about the cluster.
     pub cluster: ClusterInfo,
+    /// What the broker may remove, by the settings of the first topic.
+    pub cleanup: Cleanup,
+}
+
+impl TargetTopics {
+    /// The offsets at which consumers begin.
+    pub(super) fn first_offsets(&self, from: StartAt) -> &[i64] {
+        if from == StartAt::End { &self.end_offsets } else { &self.start_offsets }
+    }
 }
 
 /// The connection settings of a load.
@@ -71,7 +82,9 @@ pub(super) async fn prepare(world: &RtWorld, load: &Load, run: u32) -> Result<Ta
         let nth = u32::try_from(nth).unwrap_or(u32::MAX);
         target.partitions.extend((0..count).map(|partition| (nth, i32::try_from(partition).unwrap_or(0))));
     }
-    target.cluster = describe_cluster(&mut connection, &target.topology).await;
+    target.cluster = describe_cluster(&mut connection, &target.topology, target.topics.first()).await;
+    target.cleanup =
+        Cleanup::of(&|name| target.cluster.settings.get(&format!("topic {name}")).map(String::as_str));
     target.start_offsets = request_offsets(world, load, &target, EARLIEST).await?;
     target.end_offsets = request_offsets(world, load, &target, LATEST).await?;
     Ok(target)
@@ -167,10 +180,15 @@ pub(super) async fn delete_topics(
     world: &RtWorld,
     load: &Load,
     target: &TargetTopics,
+    group_names: &[String],
 ) -> Result<(), ClientError> {
     let mut client = client(world, load, &target.topology);
     for name in &target.created {
         delete_topic(&mut client, name).await?;
+    }
+    for name in group_names.iter().filter(|_| !target.created.is_empty()) {
+        // The group may have vanished with its topic's offsets.
+        let _ = client.run(groups::delete(name).catching()).await?;
     }
     Ok(())
 }

@@ -38,12 +38,13 @@ const RESTART_PAUSE: Duration = Duration::from_millis(200);
 const PRODUCE_TIMEOUT_MS: i32 = 30_000;
 
 /// Starts this thread's share of the producers.
-pub(super) fn start(ctx: &Rc<ThreadContext>, thread: u32) {
-    for nth in (thread..ctx.load.producers).step_by(usize::from(ctx.load.threads)) {
+pub(super) fn start(ctx: &Rc<ThreadContext>) {
+    for nth in ctx.own_clients(ctx.load.producers, 0) {
         ctx.spawn_pending(async move |ctx| {
-            while !is_over(ctx) {
+            while !ctx.is_over() {
                 if let Err(error) = run_producer(ctx, nth).await {
-                    count_error(ctx, &error);
+                    ctx.leaders.refresh();
+                    ctx.count_error(&error);
                     ctx.world.sleep(RESTART_PAUSE).await;
                 }
             }
@@ -51,23 +52,10 @@ pub(super) fn start(ctx: &Rc<ThreadContext>, thread: u32) {
     }
 }
 
-fn is_over(ctx: &ThreadContext) -> bool {
-    ctx.closing.get() || ctx.now() >= ctx.end()
-}
-
-fn count_error(ctx: &ThreadContext, error: &ClientError) {
-    ctx.leaders.refresh();
-    let mut measures = ctx.measures.borrow_mut();
-    match error {
-        ClientError::Refused { code, .. } => *measures.counts.errors.entry(*code).or_default() += 1,
-        _ => measures.counts.disconnects += 1,
-    }
-}
-
 /// Runs a producer until the phase is over or a request fails. Its InitProducerId aborts any transaction that its
 /// predecessor left open.
 async fn run_producer(ctx: &ThreadContext, nth: u32) -> Result<(), ClientError> {
-    let name = Str::from(format!("ringlog-load-{:08x}-{nth}", ctx.run));
+    let name = Str::from(format!("ringlog-load-{:08x}-{nth}", ctx.plan.run));
     let mut coordinator = ctx.client().coordinator(CoordinatorType::Transaction, &name).await?;
     let producer_id =
         retry_while_transient(ctx, async || init_producer_id(&mut coordinator, Some(&name)).await).await?;
@@ -81,8 +69,8 @@ async fn run_producer(ctx: &ThreadContext, nth: u32) -> Result<(), ClientError> 
         last_partition: nth as usize,
         transactions: 0,
     };
-    while !is_over(ctx) {
-        producer.run_transaction().await?;
+    while !ctx.is_over() {
+        ctx.attempt((ctx.now(), nth.into()), producer.run_transaction()).await?;
     }
     Ok(())
 }
@@ -211,15 +199,16 @@ impl TransactionalProducer<'_> {
     fn batch(&self, part: usize) -> (Records, u64, usize) {
         let ctx = self.ctx;
         let now = ctx.now();
-        let mut open = ctx.batch_pool.open(now);
+        let mut open = ctx.open_batch(now);
         loop {
             let sequence = self.transactions * 1000 + open.count() as u64;
-            let stamp = RecordStamp { run: ctx.run, producer: u32::MAX, sequence, due_ns: ctx.epoch_ns(now) };
-            if ctx.batch_pool.push(&mut open, &NewRecord { stamp, key: Some(sequence), due: None }) {
+            let stamp =
+                RecordStamp { run: ctx.plan.run, producer: u32::MAX, sequence, due_ns: ctx.epoch_ns(now) };
+            if ctx.batch_pool.push(&mut open, &NewRecord { stamp, key: ctx.draw_key(), due: None }) {
                 break;
             }
         }
-        let timestamp = i64::try_from(ctx.epoch_ns(now) / 1_000_000).unwrap_or(0);
+        let timestamp = ctx.timestamp(now);
         let (id, epoch) = self.producer_id;
         let producer = (id, epoch, self.sequences[part]);
         let stamp = BatchHeaderFields { timestamp, producer, transactional: true };

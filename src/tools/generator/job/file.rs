@@ -27,13 +27,17 @@ pub struct Phase {
     pub load: Load,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Job {
     pub name: String,
     /// What the job measures.
     pub about: String,
     /// The phases, in the order in which they run.
     pub phases: Vec<Phase>,
+    /// For a workload of OpenMessaging Benchmark: the name of its driver.
+    pub driver: Option<String>,
+    /// What the user has asked for in vain.
+    pub notes: Vec<String>,
 }
 
 impl Job {
@@ -44,7 +48,7 @@ impl Job {
     pub fn single(name: &str, settings: &JobSettings) -> Result<Job, Vec<String>> {
         let phase = |load| Phase { name: name.to_owned(), judged: true, settings: settings.clone(), load };
         let phases = vec![phase(Load::parse(settings)?)];
-        Ok(Job { name: name.to_owned(), about: String::new(), phases })
+        Ok(Job { name: name.to_owned(), phases, ..Job::default() })
     }
 
     /// Parses a job file. `flags` come from the command line; each of `overrides` reads `PHASE.KEY=VALUE`.
@@ -86,9 +90,12 @@ impl Job {
         if list.is_empty() && problems.is_empty() {
             problems.push(format!("{name}: phase must be a list of tables, written as [[phase]]"));
         }
+        if list.len() > 1 && list.iter().any(|phase| phase.load.machine.count > 1) {
+            problems.push(format!("{name}: a run on several machines can have only one phase"));
+        }
         problems.dedup();
         if problems.is_empty() {
-            Ok(Job { name: name.to_owned(), about, phases: list })
+            Ok(Job { name: name.to_owned(), about, phases: list, ..Job::default() })
         } else {
             Err(problems)
         }

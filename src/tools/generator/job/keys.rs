@@ -1,7 +1,9 @@
 //! All settings of a job, declared once. Command-line flags, job files, validation and help are derived from this
 //! table.
 
-use super::value::{KEY_FORMS, RATE_FORMS, SIZE_FORMS};
+use super::value::{
+    KEY_FORMS, PAYLOAD_FORMS, RATE_FORMS, SIZE_FORMS, parse_machine, parse_moment, parse_payload,
+};
 use super::value::{parse_bytes, parse_count, parse_duration, parse_keys, parse_rate, parse_sizes};
 use std::time::Duration;
 
@@ -30,6 +32,12 @@ pub enum ValueType {
     Sizes,
     /// A distribution of keys, see `KEY_FORMS`.
     Keys,
+    /// A source of values, see `PAYLOAD_FORMS`.
+    Payload,
+    /// One of several machines.
+    Machine,
+    /// A time of day, or nothing.
+    Moment,
     /// Texts separated by commas. The flag may be repeated.
     List,
 }
@@ -114,10 +122,12 @@ const MIB: u64 = 1024 * 1024;
 /// All keys, ordered by section of the help.
 #[rustfmt::skip]
 pub const KEYS: &[JobKey] = &[
-    JobKey { name: "bootstrap", kind: ValueType::List, default: "127.0.0.1:9092", section: HelpSection::Target, commands: CommandSet::ALL, help: "HOST:PORT of one or more brokers of the cluster, separated by commas." },
-    JobKey { name: "command-config", kind: ValueType::Text, default: "", section: HelpSection::Target, commands: CommandSet::ALL, help: "Properties file with the settings for TLS and SASL, as for Apache Kafka's tools. Empty: neither." },
+    JobKey { name: "bootstrap", kind: ValueType::List, default: "127.0.0.1:9092", section: HelpSection::Target, commands: CommandSet::ALL, help: "HOST:PORT of one or more brokers of the cluster, separated by commas. Without it, RINGLOG_BOOTSTRAP or the current context names the cluster, if there is one." },
+    JobKey { name: "context", kind: ValueType::Text, default: "", section: HelpSection::Target, commands: CommandSet::ALL, help: "Use the addresses and client settings of this context (`ringlog context`)." },
+    JobKey { name: "command-config", kind: ValueType::Text, default: "", section: HelpSection::Target, commands: CommandSet::ALL, help: "Properties file of a Kafka client: TLS and SASL, and settings such as acks and linger.ms. Flags and job files win over it." },
     JobKey { name: "topic", kind: ValueType::Text, default: "", section: HelpSection::Target, commands: CommandSet::ALL, help: "Topic to use. If it doesn't exist, it is created and kept. Empty: a new topic for this run, deleted at the end." },
-    JobKey { name: "topics", kind: ValueType::Count(1.0, 10_000.0), default: "1", section: HelpSection::Target, commands: TARGETED, help: "Number of topics; with more than one, -0, -1 and so on is appended to the name." },
+    JobKey { name: "topics", kind: ValueType::Count(1.0, 1e6), default: "1", section: HelpSection::Target, commands: TARGETED, help: "Number of topics; with more than one, -0, -1 and so on is appended to the name." },
+    JobKey { name: "per-topic", kind: ValueType::Bool, default: "false", section: HelpSection::Target, commands: TOPICAL, help: "Give each topic its own producers, consumers and subscriptions, in the given numbers. Otherwise all clients use all topics." },
     JobKey { name: "partitions", kind: ValueType::Count(1.0, 100_000.0), default: "1", section: HelpSection::Target, commands: TARGETED, help: "Partitions of each topic that is created. An existing topic keeps its own." },
     JobKey { name: "replication", kind: ValueType::Count(-1.0, 32_767.0), default: "-1", section: HelpSection::Target, commands: TARGETED, help: "Replication factor of topics that are created; -1: the broker's default." },
     JobKey { name: "topic-config", kind: ValueType::List, default: "", section: HelpSection::Target, commands: TARGETED, help: "Configuration of topics that are created, as KEY=VALUE, e.g. retention.ms=600000." },
@@ -127,29 +137,34 @@ pub const KEYS: &[JobKey] = &[
 
     JobKey { name: "rate", kind: ValueType::Rate, default: "max", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Records per second, for all producers together. max is a closed loop: each producer waits for acknowledgements. Any other rate is an open loop: each record is due at a given time, and its latency counts from that time even if it is sent late. A ramp lasts as long as the phase." },
     JobKey { name: "size", kind: ValueType::Sizes, default: "1KiB", section: HelpSection::Producing, commands: SENT, help: "Bytes of a record's value; at least 28, unless stamps=none." },
+    JobKey { name: "payload", kind: ValueType::Payload, default: "generated", section: HelpSection::Producing, commands: SENT, help: "Where values come from. generated: by size and ratio. file: the whole file is the value. lines: each record gets one of the file's lines at random. pool: one of this many values, which are random up to this share and then zeros. A stamp replaces the first 28 bytes." },
     JobKey { name: "keys", kind: ValueType::Keys, default: "none", section: HelpSection::Producing, commands: SENT, help: "Number of different record keys, and how often each occurs. With keys, Kafka's partitioner (murmur2) chooses the partition; without, batches go to the partitions in turn." },
     JobKey { name: "key-bytes", kind: ValueType::Bytes(1, 1024), default: "16", section: HelpSection::Producing, commands: SENT, help: "Bytes of a record's key, if it has one." },
     JobKey { name: "ratio", kind: ValueType::Number(1.0, 100.0), default: "1", section: HelpSection::Producing, commands: SENT, help: "Compression ratio that a codec can reach on the payload; 1: random bytes, which don't compress." },
     JobKey { name: "compression", kind: ValueType::OneOf(&["none", "gzip", "snappy", "lz4", "zstd"]), default: "none", section: HelpSection::Producing, commands: SENT, help: "Compression codec of the batches." },
     JobKey { name: "producers", kind: ValueType::Count(0.0, 100_000.0), default: "1", section: HelpSection::Producing, commands: SENT, help: "Number of producers; each has one connection to every broker that leads a partition." },
-    JobKey { name: "batch", kind: ValueType::Bytes(0, 100 * MIB), default: "16KiB", section: HelpSection::Producing, commands: SENT, help: "Maximum bytes in a batch; 0: one record per batch." },
+    JobKey { name: "batch", kind: ValueType::Bytes(0, 100 * MIB), default: "16KiB", section: HelpSection::Producing, commands: SENT, help: "Maximum bytes in a batch, after compression; 0: one record per batch." },
     JobKey { name: "linger", kind: ValueType::Time, default: "0ms", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "How long a batch waits for more records." },
     JobKey { name: "in-flight", kind: ValueType::Count(1.0, 10_000.0), default: "5", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Maximum number of unacknowledged requests per connection." },
     JobKey { name: "partitions-per-request", kind: ValueType::Count(0.0, 10_000.0), default: "0", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Maximum number of batches in one request; 0: one in a closed loop without keys, otherwise as many as are ready and fit request-max." },
     JobKey { name: "request-max", kind: ValueType::Bytes(1024, 100 * MIB), default: "1MiB", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Maximum total bytes of the batches in one request. A single larger batch is still sent." },
-    JobKey { name: "buffer", kind: ValueType::Bytes(MIB, 1024 * MIB), default: "32MiB", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Maximum bytes of batches that each producer buffers. While the buffer is full, records wait and their latency grows." },
+    JobKey { name: "buffer", kind: ValueType::Bytes(1024, 64 * 1024 * MIB), default: "32MiB", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Maximum bytes of batches that each producer buffers. While the buffer is full, records wait and their latency grows." },
     JobKey { name: "acks", kind: ValueType::OneOf(&["all", "1", "0"]), default: "all", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Which replicas must have a record before it is acknowledged: all in-sync replicas (all), the leader (1), or none (0)." },
     JobKey { name: "idempotence", kind: ValueType::OneOf(&["auto", "true", "false"]), default: "auto", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "Use producer IDs and sequence numbers, so that a retried batch isn't written twice. auto: true with acks=all and at most 5 requests in flight, as in Kafka's own client." },
     JobKey { name: "delivery-timeout", kind: ValueType::Time, default: "120s", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "How long a batch is retried before it is given up." },
-    JobKey { name: "stamps", kind: ValueType::OneOf(&["auto", "every", "none"]), default: "auto", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "every: each record carries its intended send time, sequence number and checksum. none: batches are prepared once, which costs nothing per record, but nothing can be verified. auto: every, except for compressed records that are never read." },
+    JobKey { name: "stamps", kind: ValueType::OneOf(&["auto", "every", "none"]), default: "auto", section: HelpSection::Producing, commands: CommandSet::PRODUCE, help: "every: each record carries its intended send time, sequence number and checksum. none: batches are prepared once, which costs nothing per record, but nothing can be verified. auto: every, except for compressed records and given payloads that are never read." },
 
-    JobKey { name: "consumers", kind: ValueType::Count(0.0, 100_000.0), default: "0", section: HelpSection::Consuming, commands: TOPICAL, help: "Number of consumers, which share the partitions. Consumers beyond the number of partitions are idle." },
+    JobKey { name: "consumers", kind: ValueType::Count(0.0, 100_000.0), default: "0", section: HelpSection::Consuming, commands: TOPICAL, help: "Number of consumers that share the partitions, in each subscription. Consumers beyond the number of partitions are idle." },
+    JobKey { name: "subscriptions", kind: ValueType::Count(0.0, 10_000.0), default: "0", section: HelpSection::Consuming, commands: TOPICAL, help: "Number of consumer groups, each of which reads all records and commits its offsets. 0: the consumers have fixed partitions and no group." },
+    JobKey { name: "commit", kind: ValueType::TimeOr("fetch"), default: "5s", section: HelpSection::Consuming, commands: TOPICAL, help: "Interval at which the members of a group commit; fetch: after each fetch that brings records." },
+    JobKey { name: "hold-back", kind: ValueType::Bytes(0, u64::MAX), default: "0", section: HelpSection::Consuming, commands: CommandSet::PRODUCE, help: "Consumers pause after the warm-up until this many bytes wait for them. The duration counts from when they have caught up." },
     JobKey { name: "from", kind: ValueType::OneOf(&["beginning", "end"]), default: "beginning", section: HelpSection::Consuming, commands: CommandSet::CONSUME, help: "Where to start reading in an existing topic." },
-    JobKey { name: "until", kind: ValueType::OneOf(&["time", "end"]), default: "time", section: HelpSection::Consuming, commands: CommandSet::CONSUME, help: "time: read for the whole duration, starting over at the end of the log. end: stop at the end offsets that the partitions had when reading began." },
-    JobKey { name: "fetch-bytes", kind: ValueType::Bytes(1, 100 * MIB), default: "1MiB", section: HelpSection::Consuming, commands: TOPICAL, help: "Maximum bytes per partition in one fetch." },
+    JobKey { name: "until", kind: ValueType::OneOf(&["time", "end"]), default: "time", section: HelpSection::Consuming, commands: CommandSet::CONSUME, help: "time: read for the whole duration; from the beginning, start over at the end of the log. end: stop at the end offsets that the partitions had when reading began." },
+    JobKey { name: "fetch-bytes", kind: ValueType::Bytes(1, 2048 * MIB), default: "1MiB", section: HelpSection::Consuming, commands: TOPICAL, help: "Maximum bytes per partition in one fetch." },
     JobKey { name: "fetch-max", kind: ValueType::Bytes(1, 100 * MIB), default: "50MiB", section: HelpSection::Consuming, commands: TOPICAL, help: "Maximum bytes in one fetch." },
     JobKey { name: "fetch-min", kind: ValueType::Bytes(0, 1024 * MIB), default: "1", section: HelpSection::Consuming, commands: TOPICAL, help: "Minimum bytes that a fetch waits for." },
     JobKey { name: "fetch-wait", kind: ValueType::Time, default: "500ms", section: HelpSection::Consuming, commands: TOPICAL, help: "Maximum time that a fetch waits for fetch-min." },
+    JobKey { name: "fetch-sessions", kind: ValueType::Bool, default: "true", section: HelpSection::Consuming, commands: TOPICAL, help: "Name only the changed partitions in a fetch, as Kafka's Java client does. librdkafka doesn't." },
     JobKey { name: "check", kind: ValueType::OneOf(&["auto", "none", "crc", "records"]), default: "auto", section: HelpSection::Consuming, commands: CommandSet::CONSUME, help: "How much of the data that is read gets checked: none (batch headers are parsed), crc (also each batch's CRC), records (also each record's stamp and checksum). auto: records where latency or verification needs them, otherwise none." },
 
     JobKey { name: "churn", kind: ValueType::Bool, default: "false", section: HelpSection::Churning, commands: CommandSet::CHURN, help: "Open and close connections and let group members join and leave, instead of sending records. The subcommand churn sets this." },
@@ -173,6 +188,8 @@ pub const KEYS: &[JobKey] = &[
     JobKey { name: "pin", kind: ValueType::Bool, default: "false", section: HelpSection::Measuring, commands: CommandSet::ALL, help: "Bind each thread to one of the CPUs that this process may use (see taskset)." },
     JobKey { name: "spin", kind: ValueType::Time, default: "0us", section: HelpSection::Measuring, commands: CommandSet::ALL, help: "How long an idle thread spins before it sleeps. Spinning gives more precise times but keeps a core busy." },
     JobKey { name: "seed", kind: ValueType::Count(0.0, 9e15), default: "1", section: HelpSection::Measuring, commands: CommandSet::ALL, help: "Random seed for sizes, keys, payloads and arrival times." },
+    JobKey { name: "machine", kind: ValueType::Machine, default: "1/1", section: HelpSection::Measuring, commands: CommandSet::ALL, help: "Run this machine's share of the clients. Give all machines the same other flags, with topic, start-at and out, and join their results with `merge`." },
+    JobKey { name: "start-at", kind: ValueType::Moment, default: "", section: HelpSection::Measuring, commands: CommandSet::ALL, help: "Connect now, and begin at this time: in UTC, such as 2027-01-06T12:00:00Z, or in seconds since 1970." },
 
     JobKey { name: "verify", kind: ValueType::Bool, default: "false", section: HelpSection::Judging, commands: TOPICAL, help: "Read back all acknowledged records and check them for loss, duplicates, wrong order and damage. Exit code 4 if any is found." },
     JobKey { name: "gate", kind: ValueType::List, default: "", section: HelpSection::Judging, commands: CommandSet::ALL, help: "Condition that the run must meet, e.g. p99<5ms, e2e.p99.9<50ms, rate>100k, loss=0, errors=0. Exit code 3 if it doesn't." },
@@ -227,6 +244,9 @@ impl ValueType {
             ValueType::Rate => parse_rate(value, 1.0, Duration::from_secs(1)).map(drop),
             ValueType::Sizes => parse_sizes(value).map(drop),
             ValueType::Keys => parse_keys(value).map(drop),
+            ValueType::Payload => parse_payload(value).map(drop),
+            ValueType::Machine => parse_machine(value).map(drop),
+            ValueType::Moment => parse_moment(value).map(drop),
         }
     }
 
@@ -244,6 +264,9 @@ impl ValueType {
             ValueType::Rate => "RATE".to_owned(),
             ValueType::Sizes => "SIZE".to_owned(),
             ValueType::Keys => "KEYS".to_owned(),
+            ValueType::Payload => "SOURCE".to_owned(),
+            ValueType::Machine => "K/N".to_owned(),
+            ValueType::Moment => "WHEN".to_owned(),
             ValueType::List => "LIST".to_owned(),
         }
     }
@@ -255,6 +278,7 @@ impl ValueType {
             ValueType::Rate => Some(RATE_FORMS),
             ValueType::Sizes => Some(SIZE_FORMS),
             ValueType::Keys => Some(KEY_FORMS),
+            ValueType::Payload => Some(PAYLOAD_FORMS),
             _ => None,
         }
     }

@@ -1,13 +1,16 @@
 //! The parsed settings of one phase.
 
 use super::settings::JobSettings;
+use super::value::{PayloadSource, parse_machine, parse_moment, parse_payload};
 use super::value::{parse_bytes, parse_count, parse_duration, parse_keys, parse_rate, parse_sizes};
 use crate::arrival::Rate;
-use crate::shape::{KeyDistribution, SizeDistribution};
+use crate::shape::{KeyDistribution, Payloads, SizeDistribution};
 use crate::verify::STAMP_BYTES;
 use ringlog_client::ClientSecurity;
 use ringlog_rt::Stop;
 use ringlog_wire::batch::Codec;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Requests that an idempotent producer may have in flight. Brokers remember this many batches to detect duplicates.
@@ -15,6 +18,12 @@ const IDEMPOTENT_IN_FLIGHT_MAX: usize = 5;
 
 /// Default duration of a phase that is limited by records, bytes or the end of the log (see `is_bounded`).
 const BOUNDED_TIME_MAX: Duration = Duration::from_hours(24);
+
+/// Maximum number of producers, and of consumers, of all machines together.
+const CLIENTS_MAX: u32 = 100_000_000;
+
+/// Maximum size of all given payloads together.
+const PAYLOAD_BYTES_MAX: u64 = 1 << 30;
 
 /// The gate metrics that need verification to be turned on.
 const VERIFIED: [&str; 4] = ["loss", "duplicates", "reordered", "corrupt"];
@@ -87,13 +96,31 @@ pub enum Warmup {
     Auto(Duration),
 }
 
+/// One of the machines that share a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Machine {
+    /// Counted from 0.
+    pub index: u32,
+    pub count: u32,
+}
+
+impl Machine {
+    pub const ONLY: Machine = Machine { index: 0, count: 1 };
+
+    /// Whether a client runs here. The machines take the clients in turn.
+    #[must_use]
+    pub fn has(self, client: u32) -> bool {
+        client % self.count == self.index
+    }
+}
+
 /// All settings of one phase. The table in `keys.rs` describes them.
 #[derive(Clone, Debug)]
 pub struct Load {
     pub bootstrap: Vec<String>,
-    pub command_config: String,
     pub topic: String,
     pub topics: u32,
+    pub per_topic: bool,
     pub partitions: i32,
     pub replication: i16,
     pub topic_config: Vec<(String, String)>,
@@ -102,10 +129,13 @@ pub struct Load {
     pub request_timeout: Duration,
     pub rate: Rate,
     pub sizes: SizeDistribution,
+    /// `None` for generated values.
+    pub payloads: Option<Arc<Payloads>>,
     pub keys: KeyDistribution,
     pub key_bytes: usize,
     pub ratio: f64,
     pub codec: Codec,
+    /// For all topics and machines together.
     pub producers: u32,
     pub batch_bytes: usize,
     pub linger: Duration,
@@ -117,7 +147,15 @@ pub struct Load {
     pub idempotent: bool,
     pub delivery_timeout: Duration,
     pub stamps: Stamps,
+    /// For all topics, subscriptions and machines together.
     pub consumers: u32,
+    /// The number of consumers that share a set of partitions.
+    pub group_size: u32,
+    pub subscriptions: u32,
+    /// `None` for a commit after each fetch.
+    pub commit: Option<Duration>,
+    pub hold_back: u64,
+    pub fetch_sessions: bool,
     pub from: StartAt,
     pub until: StopAt,
     pub fetch_bytes: i32,
@@ -143,6 +181,9 @@ pub struct Load {
     pub pin: bool,
     pub spin: Duration,
     pub seed: u64,
+    pub machine: Machine,
+    /// In nanoseconds since 1970.
+    pub start_at: Option<u64>,
     pub verify: bool,
     pub gates: Vec<String>,
     pub junit: String,
@@ -154,7 +195,7 @@ pub struct Load {
     pub label: String,
     pub out: String,
     pub quiet: bool,
-    /// The TLS and SASL settings from the file `command_config`. The caller reads the file and sets this field.
+    /// The TLS and SASL settings of the client's properties. The caller reads them and sets this field.
     pub security: ClientSecurity,
     /// Stops the run; the caller keeps a clone and triggers it.
     pub stop: Stop,
@@ -206,6 +247,11 @@ impl Load {
         let mut problems = settings.problems().to_vec();
         let values = Values(settings);
         let sizes = parse_sizes(values.0.value("size")).unwrap_or(SizeDistribution::Fixed(1024));
+        let payloads =
+            payloads(settings, &sizes).map_err(|why| problems.push(format!("payload: {why}"))).ok().flatten();
+        let sizes = payloads.as_ref().and_then(|payloads| payloads.sizes()).unwrap_or(sizes);
+        let topic_sets = if values.is("per-topic") { values.count("topics") } else { 1.0 };
+        let (group_size, subscriptions) = (group_size(&values), values.count("subscriptions"));
         let (duration, verify) = (duration(&values), verify(&values));
         let rate = parse_rate(values.0.value("rate"), sizes.mean(), duration).unwrap_or_else(|why| {
             problems.push(format!("rate = {:?}: {why}", values.0.value("rate")));
@@ -216,9 +262,9 @@ impl Load {
         let warmup = warmup(settings, &rate);
         let load = Load {
             bootstrap: values.list("bootstrap"),
-            command_config: values.text("command-config"),
             topic: values.text("topic"),
             topics: values.count("topics") as u32,
+            per_topic: values.is("per-topic"),
             partitions: values.count("partitions") as i32,
             replication: values.count("replication") as i16,
             topic_config,
@@ -229,7 +275,7 @@ impl Load {
             key_bytes: values.bytes("key-bytes") as usize,
             ratio: values.count("ratio"),
             codec: codec(values.0.value("compression")),
-            producers: values.count("producers") as u32,
+            producers: (values.count("producers") * topic_sets) as u32,
             batch_bytes: values.bytes("batch") as usize,
             linger: values.time("linger"),
             in_flight: values.count("in-flight") as usize,
@@ -240,7 +286,12 @@ impl Load {
             idempotent: idempotent(&values),
             delivery_timeout: values.time("delivery-timeout"),
             stamps: stamps(&values),
-            consumers: values.count("consumers") as u32,
+            consumers: (group_size * subscriptions.max(1.0) * topic_sets) as u32,
+            group_size: group_size as u32,
+            subscriptions: subscriptions as u32,
+            commit: parse_duration(values.0.value("commit")).ok().filter(|interval| !interval.is_zero()),
+            hold_back: values.bytes("hold-back"),
+            fetch_sessions: values.is("fetch-sessions"),
             from: if values.0.value("from") == "end" { StartAt::End } else { StartAt::Beginning },
             until: if values.0.value("until") == "end" { StopAt::End } else { StopAt::Time },
             fetch_bytes: values.int("fetch-bytes"),
@@ -265,6 +316,8 @@ impl Load {
             pin: values.is("pin"),
             spin: values.time("spin"),
             seed: values.count("seed") as u64,
+            machine: parse_machine(values.0.value("machine")).unwrap_or(Machine::ONLY),
+            start_at: parse_moment(values.0.value("start-at")).unwrap_or_default(),
             gates: values.list("gate"),
             junit: values.text("junit"),
             lag_max: parse_duration(values.0.value("lag-max")).ok(),
@@ -279,10 +332,14 @@ impl Load {
             stop: Stop::default(),
             rate,
             sizes,
+            payloads: payloads.map(Arc::new),
             duration,
             verify,
         };
         problems.extend(load.contradictions());
+        problems.extend(
+            load.obstacles_to_sharing().into_iter().map(|why| format!("a run on several machines {why}")),
+        );
         if problems.is_empty() { Ok(load) } else { Err(problems) }
     }
 
@@ -292,7 +349,10 @@ impl Load {
         if self.bootstrap.is_empty() {
             found.push("bootstrap is empty: name a broker as HOST:PORT".to_owned());
         }
-        if self.stamps == Stamps::Every && self.sizes.smallest() < STAMP_BYTES && self.producers > 0 {
+        if self.stamps == Stamps::Every
+            && self.sizes.smallest() < STAMP_BYTES
+            && (self.produces() || self.churn)
+        {
             found.push(format!(
                 "size: values below {STAMP_BYTES} bytes have no room for the stamp; choose larger ones, or stamps=none"
             ));
@@ -319,7 +379,64 @@ impl Load {
         if self.sizes.largest() > 100 * 1024 * 1024 {
             found.push("size: values above 100 MiB don't fit any request".to_owned());
         }
+        if self.key_bytes < 16 && self.keys.count() > 1 << (4 * self.key_bytes) {
+            found.push(format!(
+                "key-bytes = {}: too few hexadecimal digits for {} keys",
+                self.key_bytes,
+                self.keys.count()
+            ));
+        }
+        if self.producers.max(self.consumers) > CLIENTS_MAX {
+            found.push(format!("a run can have at most {CLIENTS_MAX} producers, and as many consumers"));
+        }
+        if self.hold_back > 0 && !self.reads_what_it_sends() {
+            found.push("hold-back needs producers, and consumers with until=time".to_owned());
+        }
         found
+    }
+
+    fn obstacles_to_sharing(&self) -> Vec<&'static str> {
+        let has_own_end =
+            self.until == StopAt::End || self.hold_back > 0 || self.records > 0 || self.bytes > 0;
+        let has_clients = self.churn || self.producers.saturating_add(self.consumers) >= self.machine.count;
+        let obstacles = [
+            (self.start_at.is_none(), "needs start-at"),
+            (self.topic.is_empty() && !self.churn, "needs topic"),
+            (self.out.is_empty(), "needs out, for the file that `merge` reads"),
+            (has_own_end, "ends by its duration: drop records, bytes, hold-back and until=end"),
+            (!has_clients, "needs a producer or a consumer for each machine"),
+        ];
+        obstacles.into_iter().filter(|it| it.0 && self.machine.count > 1).map(|it| it.1).collect()
+    }
+
+    /// The number of sets of topics that have clients of their own.
+    #[must_use]
+    pub fn topic_sets(&self) -> u32 {
+        if self.per_topic { self.topics } else { 1 }
+    }
+
+    /// The indexes of the topics of a producer or a group.
+    #[must_use]
+    pub fn topics_of(&self, client: u32) -> Range<usize> {
+        let topic = (client % self.topics) as usize;
+        if self.per_topic { topic..topic + 1 } else { 0..self.topics as usize }
+    }
+
+    /// How often each record is read.
+    #[must_use]
+    pub fn readers(&self) -> u32 {
+        if self.consumes() { self.subscriptions.max(1) } else { 0 }
+    }
+
+    /// Whether the consumers must get all records of the producers before the phase ends.
+    #[must_use]
+    pub fn reads_what_it_sends(&self) -> bool {
+        self.produces() && self.consumes() && self.until == StopAt::Time
+    }
+
+    #[must_use]
+    pub fn measures_e2e(&self) -> bool {
+        self.reads_what_it_sends() && self.check == Check::Records
     }
 
     /// Whether this phase sends records.
@@ -335,12 +452,52 @@ impl Load {
     }
 }
 
+/// A subscription has one consumer unless more are asked for.
+fn group_size(values: &Values) -> f64 {
+    values.count("consumers").max(values.count("subscriptions").min(1.0))
+}
+
+/// Reads or creates the given payloads.
+#[expect(clippy::disallowed_methods, reason = "the file is read before a run, by no shard")]
+fn payloads(settings: &JobSettings, sizes: &SizeDistribution) -> Result<Option<Payloads>, String> {
+    let read = |path: &str| match std::fs::metadata(path) {
+        Ok(it) if !it.is_file() || it.len() > PAYLOAD_BYTES_MAX => {
+            Err(format!("{path} must be a file of at most 1 GiB"))
+        }
+        _ => std::fs::read(path).map_err(|error| format!("{path}: {error}")),
+    };
+    let payloads = match (parse_payload(settings.value("payload"))?, sizes) {
+        (PayloadSource::Generated, _) => return Ok(None),
+        _ if settings.is_set("ratio") => return Err("ratio applies only to generated values".to_owned()),
+        (PayloadSource::File(path), _) => Payloads::single(read(path)?),
+        (PayloadSource::Lines(path), _) => Payloads::lines(&ringlog_conf::text::decode(&read(path)?)),
+        (PayloadSource::Pool { count, random_share }, &SizeDistribution::Fixed(size))
+            if count.saturating_mul(size.max(16)) as u64 <= PAYLOAD_BYTES_MAX =>
+        {
+            let seed = Values(settings).count("seed") as u64;
+            Payloads::pool(count, size, random_share, &mut ringlog_base::random::Random::new(seed))
+        }
+        (PayloadSource::Pool { .. }, _) => return Err("a pool needs one size, and at most 1 GiB".to_owned()),
+    };
+    match payloads.sizes() {
+        None => Err("there are no values".to_owned()),
+        Some(own) if settings.is_set("size") && own != *sizes => Err(format!(
+            "its values have {:.0} bytes on average, but size is {}",
+            own.mean(),
+            settings.value("size")
+        )),
+        Some(_) => Ok(Some(payloads)),
+    }
+}
+
 fn pairs(list: &[String], problems: &mut Vec<String>) -> Vec<(String, String)> {
-    let mut found = Vec::new();
+    let mut found: Vec<(String, String)> = Vec::new();
     for item in list {
-        match item.split_once('=') {
-            Some((key, value)) => found.push((key.trim().to_owned(), value.trim().to_owned())),
-            None => problems.push(format!("topic-config = {item:?}: write KEY=VALUE")),
+        match (item.split_once('='), found.last_mut()) {
+            (Some((key, value)), _) => found.push((key.trim().to_owned(), value.trim().to_owned())),
+            // The list was split within `cleanup.policy=compact,delete`.
+            (None, Some((key, value))) if key == "cleanup.policy" => *value = format!("{value},{item}"),
+            (None, _) => problems.push(format!("topic-config = {item:?}: write KEY=VALUE")),
         }
     }
     found
@@ -362,6 +519,10 @@ fn warmup(settings: &JobSettings, rate: &Rate) -> Warmup {
         Ok(fixed) => Warmup::Fixed(fixed),
         Err(_) if matches!(rate, Rate::Ramp { .. }) => Warmup::Fixed(Duration::ZERO),
         Err(_) if is_bounded(&values) => Warmup::Fixed(Duration::ZERO),
+        // Each machine would find another end.
+        Err(_) if parse_machine(settings.value("machine")) != Ok(Machine::ONLY) => {
+            Warmup::Fixed(values.time("warmup-max"))
+        }
         Err(_) => Warmup::Auto(values.time("warmup-max")),
     }
 }
@@ -423,10 +584,11 @@ fn per_request(values: &Values, rate: &Rate) -> usize {
 }
 
 fn stamps(values: &Values) -> Stamps {
-    let read = verify(values) || values.count("consumers") > 0.0;
+    let read = verify(values) || group_size(values) > 0.0;
+    let is_prepared = values.0.value("compression") != "none" || values.0.value("payload") != "generated";
     match values.0.value("stamps") {
         "none" => Stamps::None,
-        "auto" if values.0.value("compression") != "none" && !read => Stamps::None,
+        "auto" if is_prepared && !read => Stamps::None,
         _ => Stamps::Every,
     }
 }
@@ -468,6 +630,30 @@ mod tests {
         assert_eq!(load("consumers = 1").unwrap().check, Check::Records);
         assert_eq!(load("consumers = 1\nproducers = 0").unwrap().check, Check::None);
         assert_eq!(load("rate = \"ramp 1k..2k\"").unwrap().warmup, Warmup::Fixed(Duration::ZERO));
+    }
+
+    #[test]
+    fn clients_are_counted_for_each_topic_and_subscription() {
+        let each =
+            load("topics = 5\nper-topic = true\nproducers = 2\nconsumers = 3\nsubscriptions = 4").unwrap();
+        assert_eq!((each.producers, each.consumers, each.readers(), each.topics_of(7)), (10, 60, 4, 2..3));
+        let all =
+            load("topics = 5\nsubscriptions = 2\ntopic-config = \"cleanup.policy=compact,delete\"").unwrap();
+        assert_eq!((all.producers, all.consumers, all.topics_of(7)), (1, 2, 0..5));
+        assert_eq!(all.topic_config, [("cleanup.policy".to_owned(), "compact,delete".to_owned())]);
+    }
+
+    #[test]
+    fn a_load_that_cant_be_sent_as_asked_is_refused() {
+        for (text, part) in [
+            ("keys = \"uniform 1k\"\nkey-bytes = 2", "too few"),
+            ("payload = \"file /no/such/file\"", "/no/such/file"),
+            ("payload = \"pool 1G 50%\"", "at most 1 GiB"),
+            ("machine = \"1/2\"", "needs start-at"),
+            ("hold-back = \"1GB\"", "needs producers"),
+        ] {
+            assert!(load(text).unwrap_err().contains(part), "{text}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Parses values as people write them: `16KiB`, `1.5M`, `250us`, `ramp 1k..50k`, `zipf 1M 0.99`.
 
 use crate::arrival::Rate;
+use crate::job::Machine;
 use crate::shape::{KeyDistribution, SizeDistribution};
 use bytesize::ByteSize;
 use std::time::Duration;
@@ -166,7 +167,7 @@ fn log_normal(median: usize, sigma: &str, max: usize) -> Result<SizeDistribution
 }
 
 /// The forms of a distribution of keys, for messages and help.
-pub(super) const KEY_FORMS: &str = "none | uniform 1M | zipf 1M 0.99 | hot 1M 20% 80%";
+pub(super) const KEY_FORMS: &str = "none | uniform 1M | cycle 10k | zipf 1M 0.99 | hot 1M 20% 80%";
 
 /// Parses a distribution of keys.
 pub(super) fn parse_keys(text: &str) -> Result<KeyDistribution, String> {
@@ -178,6 +179,7 @@ pub(super) fn parse_keys(text: &str) -> Result<KeyDistribution, String> {
     match words.as_slice() {
         ["none"] => Ok(KeyDistribution::None),
         ["uniform", keys] => Ok(KeyDistribution::Uniform(count(keys)?)),
+        ["cycle", keys] => Ok(KeyDistribution::Cycle(count(keys)?)),
         ["zipf", keys, exponent] => match parse_count(exponent)? {
             exponent if exponent > 0.0 && exponent <= 10.0 => {
                 Ok(KeyDistribution::Zipf { count: count(keys)?, exponent })
@@ -191,6 +193,58 @@ pub(super) fn parse_keys(text: &str) -> Result<KeyDistribution, String> {
         }),
         _ => Err(format!("write one of: {KEY_FORMS}")),
     }
+}
+
+/// The forms of a source of values, for messages and help.
+pub(super) const PAYLOAD_FORMS: &str = "generated | file PATH | lines PATH | pool 1000 50%";
+
+/// Where the values of records come from.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum PayloadSource<'a> {
+    Generated,
+    File(&'a str),
+    Lines(&'a str),
+    Pool { count: usize, random_share: f64 },
+}
+
+pub(super) fn parse_payload(text: &str) -> Result<PayloadSource<'_>, String> {
+    let (form, rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
+    match (form, rest.trim().split_once(' ')) {
+        ("generated", None) if rest.is_empty() => Ok(PayloadSource::Generated),
+        ("file", _) if !rest.is_empty() => Ok(PayloadSource::File(rest.trim())),
+        ("lines", _) if !rest.is_empty() => Ok(PayloadSource::Lines(rest.trim())),
+        ("pool", Some((count, share))) => {
+            Ok(PayloadSource::Pool { count: parse_count(count)? as usize, random_share: parse_share(share)? })
+        }
+        _ => Err(format!("write one of: {PAYLOAD_FORMS}")),
+    }
+}
+
+/// Parses `2/3`: the second of three machines.
+pub(super) fn parse_machine(text: &str) -> Result<Machine, String> {
+    let numbers =
+        text.split_once('/').and_then(|(nth, all)| nth.trim().parse().ok().zip(all.trim().parse().ok()));
+    match numbers {
+        Some((nth @ 1.., count @ ..=1000)) if nth <= count => Ok(Machine { index: nth - 1, count }),
+        _ => Err("write NUMBER/COUNT, such as 2/3, for at most 1000 machines".to_owned()),
+    }
+}
+
+/// Parses a time in UTC or in seconds since 1970, and returns it in nanoseconds since 1970. An empty text is no time.
+///
+/// # Errors
+/// A message that says what to write instead.
+pub fn parse_moment(text: &str) -> Result<Option<u64>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let written = || humantime::parse_rfc3339_weak(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok();
+    let since =
+        text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).or_else(written);
+    let nanos = since.and_then(|since| u64::try_from(since.as_nanos()).ok());
+    nanos
+        .map(Some)
+        .ok_or_else(|| "write a time in UTC, such as 2027-01-06T12:00:00Z, or seconds since 1970".to_owned())
 }
 
 #[cfg(test)]
@@ -230,6 +284,17 @@ mod tests {
         for wrong in ["", "0", "ramp", "ramp 5", "burst 1..2 every 1s for 2s", "fast", "poisson"] {
             assert!(rate(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn payloads_machines_and_moments_have_their_forms() {
+        assert_eq!(parse_payload("lines my orders.json"), Ok(PayloadSource::Lines("my orders.json")));
+        assert_eq!(parse_payload("pool 1k 25%"), Ok(PayloadSource::Pool { count: 1000, random_share: 0.25 }));
+        assert!(["orders.json", "file", "pool 5"].iter().all(|text| parse_payload(text).is_err()));
+        assert_eq!(parse_machine("2/3"), Ok(Machine { index: 1, count: 3 }));
+        assert!(["0/3", "4/3", "2", "1/1001"].iter().all(|text| parse_machine(text).is_err()));
+        assert_eq!(parse_moment("1970-01-01T00:01:00Z"), parse_moment("60"));
+        assert!(["noon", "-1", "1e30"].iter().all(|text| parse_moment(text).is_err()));
     }
 
     #[test]

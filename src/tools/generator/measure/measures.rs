@@ -2,6 +2,7 @@
 
 use hdrhistogram::Histogram;
 use ringlog_base::SortedMap;
+use serde::{Deserialize, Serialize};
 
 /// A histogram of nanoseconds.
 pub type Hist = Histogram<u64>;
@@ -22,7 +23,7 @@ pub fn new_hist() -> Hist {
 }
 
 /// Numbers of records, bytes and requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     pub records: u64,
     /// Bytes of the records' values.
@@ -45,7 +46,7 @@ impl Flow {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     /// Records that were handed to the kernel.
     pub sent: Flow,
@@ -63,6 +64,13 @@ pub struct Counts {
     pub disconnects: u64,
     /// Records whose delivery the producer abandoned after a failure.
     pub given_up: u64,
+    /// Records, transactions or connections that were due and never succeeded. This includes the records that were given up.
+    pub unfinished: u64,
+    /// Acknowledged records that never reached a consumer, counted for each subscription.
+    pub unreceived: u64,
+    pub offset_commits: u64,
+    /// The longest time by which a record arrived before it was due, which shows that two machines' clocks differ.
+    pub early_ns: u64,
     /// Retried batches that the broker rejected as duplicates (DUPLICATE_SEQUENCE_NUMBER), which acknowledges them.
     pub known_already: u64,
     /// Short-lived connections that the churn load opened and closed.
@@ -88,6 +96,10 @@ impl Counts {
         self.retries += other.retries;
         self.disconnects += other.disconnects;
         self.given_up += other.given_up;
+        self.unfinished += other.unfinished;
+        self.unreceived += other.unreceived;
+        self.offset_commits += other.offset_commits;
+        self.early_ns = self.early_ns.max(other.early_ns);
         self.known_already += other.known_already;
         self.churned += other.churned;
         self.committed += other.committed;
@@ -96,10 +108,10 @@ impl Counts {
         self.throttled_ms += other.throttled_ms;
     }
 
-    /// The number of failures: error responses, lost connections and records given up.
+    /// The number of failures: error responses, lost connections, and records that didn't finish.
     #[must_use]
     pub fn failures(&self) -> u64 {
-        self.errors.values().sum::<u64>() + self.disconnects + self.given_up
+        self.errors.values().sum::<u64>() + self.disconnects + self.unfinished + self.unreceived
     }
 }
 
@@ -168,7 +180,7 @@ impl Measures {
         ]
     }
 
-    fn hists_mut(&mut self) -> [(&'static str, &mut Hist); 5] {
+    pub fn hists_mut(&mut self) -> [(&'static str, &mut Hist); 5] {
         [
             ("service", &mut self.service),
             ("ack", &mut self.ack),

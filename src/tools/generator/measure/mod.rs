@@ -5,8 +5,10 @@ mod measures;
 mod saturation;
 mod series;
 mod steady;
+mod unreceived;
 
 pub use measures::{Counts, Flow, Hist, Measures, Quantiles, new_hist, quantiles};
 pub use saturation::{GeneratorLoad, saturation_reason};
 pub use series::{HEAT_ROWS, RunInterval, RunPart, Series, ThreadInterval, Totals, heat_floor_ns};
 pub use steady::{SteadyStateDetector, WINDOW};
+pub use unreceived::Unreceived;

@@ -2,6 +2,7 @@
 
 use super::measures::{Counts, Hist, Measures, Quantiles, quantiles};
 use crate::observe::ResourceUsage;
+use ringlog_base::Order;
 
 /// Rows of the heat map per power of ten.
 const HEAT_PER_DECADE: usize = 8;
@@ -28,7 +29,7 @@ pub struct ThreadInterval {
 }
 
 /// The part of a run that an interval belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum RunPart {
     /// The warm-up, which is left out of the results.
     Warmup,
@@ -112,6 +113,7 @@ impl Series {
             Some((threads, open, busiest)) => {
                 *threads += 1;
                 *busiest = busiest.max(share);
+                open.span.1 = open.span.1.max(interval.span.1);
                 open.measures.merge(&interval.measures);
             }
             None => self.open.push((1, interval, share)),
@@ -163,11 +165,13 @@ impl Series {
     }
 
     /// Returns the rows and their totals. Intervals that only some threads reported come last and count as drain,
-    /// because those threads were still waiting for responses.
+    /// because those threads were still waiting for responses. `each` gets these intervals.
     #[must_use]
-    pub fn finish(mut self) -> (Vec<RunInterval>, Totals) {
+    pub fn finish(mut self, each: &mut dyn FnMut(&RunInterval, &Measures)) -> (Vec<RunInterval>, Totals) {
+        self.open.order_by_key(|(_, open, _)| open.number);
         for (_, whole, busiest) in std::mem::take(&mut self.open) {
             self.close(&whole, RunPart::Drain, busiest, None);
+            self.intervals.last().into_iter().for_each(|row| each(row, &whole.measures));
         }
         (self.intervals, self.totals)
     }
@@ -211,7 +215,7 @@ mod tests {
             let (row, _) = series.add(interval(number, 30, 2_000_000), part, || None).expect("a full row");
             assert_eq!((row.counts.acked.records, row.cpu_share), (40, 0.5));
         }
-        let (rows, totals) = series.finish();
+        let (rows, totals) = series.finish(&mut |_, _| {});
         assert_eq!(rows.len(), 4);
         assert_eq!((totals.counts.acked.records, totals.drained.acked.records), (80, 40));
         assert_eq!(totals.measures.ack.len(), 120, "late answers count for latency");

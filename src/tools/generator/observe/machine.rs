@@ -20,6 +20,10 @@ pub struct MachineInfo {
     pub host: String,
     /// Load averages when the machine was examined.
     pub load: String,
+    /// Programs with the same ID share a kernel, and so a clock.
+    pub boot_id: String,
+    /// The kernel's bound on the error of its clock; `None` if the clock isn't synchronized.
+    pub clock_error: Option<std::time::Duration>,
 }
 
 impl MachineInfo {
@@ -49,6 +53,8 @@ impl MachineInfo {
             kernel: line("/proc/sys/kernel/osrelease"),
             memory_bytes: memory(&read("/proc/meminfo")),
             host: line("/proc/sys/kernel/hostname"),
+            boot_id: line("/proc/sys/kernel/random/boot_id"),
+            clock_error: ringlog_rt::clock_error_max(),
             load: line("/proc/loadavg"),
         }
     }

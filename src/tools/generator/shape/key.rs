@@ -10,6 +10,8 @@ pub enum KeyDistribution {
     None,
     /// This many keys, all equally likely.
     Uniform(u64),
+    /// This many keys, one after the other.
+    Cycle(u64),
     /// The k-th most frequent key has a weight of 1 / k^exponent.
     Zipf {
         /// Number of keys.
@@ -28,11 +30,26 @@ pub enum KeyDistribution {
     },
 }
 
+impl KeyDistribution {
+    /// The number of different keys.
+    #[must_use]
+    pub fn count(self) -> u64 {
+        match self {
+            KeyDistribution::None => 0,
+            KeyDistribution::Uniform(count)
+            | KeyDistribution::Cycle(count)
+            | KeyDistribution::Zipf { count, .. }
+            | KeyDistribution::Hot { count, .. } => count,
+        }
+    }
+}
+
 /// A distribution of keys, prepared for drawing.
 #[derive(Clone, Debug)]
 pub struct KeySampler {
     keys: KeyDistribution,
     zipf: Option<Zipf>,
+    drawn: u64,
 }
 
 impl KeySampler {
@@ -42,15 +59,18 @@ impl KeySampler {
             KeyDistribution::Zipf { count, exponent } => Some(Zipf::new(count, exponent)),
             _ => None,
         };
-        KeySampler { keys, zipf }
+        KeySampler { keys, zipf, drawn: 0 }
     }
 
     /// Draws the number of the next record's key.
-    #[must_use]
-    pub fn draw(&self, random: &mut Random) -> u64 {
+    pub fn draw(&mut self, random: &mut Random) -> u64 {
+        self.drawn += 1;
         match (self.keys, &self.zipf) {
+            (KeyDistribution::Cycle(count), _) => self.drawn % count,
             (KeyDistribution::Uniform(count), _) => random.below(count),
-            (KeyDistribution::Zipf { count, .. }, Some(zipf)) => scatter(zipf.draw(random) - 1, count),
+            (KeyDistribution::Zipf { count, .. }, Some(zipf)) => {
+                (u128::from(zipf.draw(random) - 1) * u128::from(zipf.scatter) % u128::from(count)) as u64
+            }
             (KeyDistribution::Hot { count, part, share }, _) => {
                 let hot = ((count as f64 * part) as u64).clamp(1, count);
                 let cold = count - hot;
@@ -61,14 +81,10 @@ impl KeySampler {
     }
 }
 
-/// Spreads ranks over the key numbers, so that the most frequent keys aren't neighbours. Multiplying by a factor that
-/// is coprime to the count makes this a permutation.
-fn scatter(rank: u64, count: u64) -> u64 {
-    let mut factor = 0x9e37_79b9_7f4a_7c15 % count.max(1);
-    while gcd(factor, count) != 1 {
-        factor += 1;
-    }
-    u64::try_from(u128::from(rank) * u128::from(factor) % u128::from(count)).unwrap_or(0)
+/// A factor that spreads ranks over the key numbers, so that the most frequent keys aren't neighbours. It is coprime to the
+/// count, so multiplying by it is a permutation.
+fn scatter(count: u64) -> u64 {
+    (0x9e37_79b9_7f4a_7c15 % count..).find(|factor| gcd(*factor, count) == 1).unwrap_or(1)
 }
 
 fn gcd(a: u64, b: u64) -> u64 {
@@ -84,12 +100,19 @@ struct Zipf {
     integral_first: f64,
     integral_count: f64,
     threshold: f64,
+    scatter: u64,
 }
 
 impl Zipf {
     fn new(count: u64, exponent: f64) -> Self {
-        let mut zipf =
-            Zipf { count: count as f64, exponent, integral_first: 0.0, integral_count: 0.0, threshold: 0.0 };
+        let mut zipf = Zipf {
+            count: count as f64,
+            exponent,
+            integral_first: 0.0,
+            integral_count: 0.0,
+            threshold: 0.0,
+            scatter: scatter(count),
+        };
         zipf.integral_first = zipf.integral(1.5) - 1.0;
         zipf.integral_count = zipf.integral(zipf.count + 0.5);
         zipf.threshold = 2.0 - zipf.inverse(zipf.integral(2.5) - zipf.weight(2.0));
@@ -141,13 +164,19 @@ pub fn write_key(mut number: u64, into: &mut [u8]) {
     }
 }
 
+/// The number of a key that `write_key` has written.
+#[must_use]
+pub fn read_key(key: &[u8]) -> Option<u64> {
+    u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use ringlog_base::Order;
 
     fn counts(keys: KeyDistribution, count: usize) -> Vec<usize> {
-        let (shape, mut random) = (KeySampler::new(keys), Random::new(9));
+        let (mut shape, mut random) = (KeySampler::new(keys), Random::new(9));
         let mut counts = vec![0; count];
         (0..200_000).for_each(|_| counts[shape.draw(&mut random) as usize] += 1);
         counts.order_by(|a, b| b.cmp(a));
@@ -176,10 +205,16 @@ mod tests {
     }
 
     #[test]
+    fn a_cycle_uses_each_key_equally_often() {
+        assert_eq!(counts(KeyDistribution::Cycle(100), 100), [2000; 100]);
+    }
+
+    #[test]
     fn keys_fill_their_slice() {
         let mut key = [0; 8];
         write_key(0x00ab_cdef, &mut key);
         assert_eq!(&key, b"00abcdef");
+        assert_eq!(read_key(&key), Some(0x00ab_cdef));
         let mut short = [0; 2];
         write_key(0x1234, &mut short);
         assert_eq!(&short, b"34");

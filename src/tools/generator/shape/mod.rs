@@ -2,8 +2,12 @@
 
 mod key;
 mod payload;
+mod sent;
 mod size;
+mod values;
 
-pub use key::{KeyDistribution, KeySampler, write_key};
+pub use key::{KeyDistribution, KeySampler, read_key, write_key};
 pub use payload::fill_payload;
+pub use sent::SentShapes;
 pub use size::SizeDistribution;
+pub use values::{Payloads, ValueSampler};

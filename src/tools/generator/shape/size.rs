@@ -74,7 +74,7 @@ impl SizeDistribution {
             SizeDistribution::Uniform(low, high) => (low + high) as f64 / 2.0,
             SizeDistribution::LogNormal { .. } => {
                 let mut random = Random::new(1);
-                (0..10_000).map(|_| self.draw(&mut random, 0) as f64).sum::<f64>() / 10_000.0
+                (0..200_000).map(|_| self.draw(&mut random, 0) as f64).sum::<f64>() / 200_000.0
             }
             SizeDistribution::Weighted(list) => {
                 let total: f64 = list.iter().map(|(_, weight)| weight).sum();

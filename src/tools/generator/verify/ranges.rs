@@ -32,6 +32,11 @@ impl SequenceRanges {
         added
     }
 
+    /// Adds all numbers of another set.
+    pub fn extend(&mut self, other: &SequenceRanges) {
+        other.iter().for_each(|(start, end)| _ = self.add(start, end));
+    }
+
     fn merge(&mut self, mut start: u64, mut end: u64) -> u64 {
         let mut added = end - start;
         let before = self.ranges.range(..start).next_back().map(|(a, b)| (*a, *b));

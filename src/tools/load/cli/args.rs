@@ -27,7 +27,7 @@ time to the acknowledgement, e2e from the intended send time to the receipt by a
 coordinated omission. lag is how late the generator itself was; if it is large, the verdict is \"generator saturated\" \
 and the run is void.
 
-Exit codes: 0 good, 1 failed, 2 wrong usage, 3 a gate doesn't hold, 4 verification failed (loss, duplicates, \
+Exit codes: 0 good, 1 failed or records didn't finish, 2 wrong usage, 3 a gate doesn't hold, 4 verification failed (loss, duplicates, \
 order, damage), 5 the generator was saturated, 130 interrupted.";
 
 /// The parsed command line.
@@ -72,16 +72,18 @@ const COMMANDS: &[(&str, &str, CommandSet)] = &[
         "Compare two clusters (HOST:PORT, in turn), or results of earlier runs (JSON files)",
         CommandSet::ALL,
     ),
-    ("run", "Run a job file or a built-in job", CommandSet::ALL),
-    ("jobs", "List the built-in jobs, or print one", CommandSet::NONE),
+    ("run", "Run a job file, a built-in job, or a workload of OpenMessaging Benchmark", CommandSet::ALL),
+    ("merge", "Join the results of the machines of one run (--machine)", CommandSet::NONE),
+    ("jobs", "List the built-in jobs, or print one or a workload as a job file", CommandSet::NONE),
     ("report", "Generate the HTML pages of earlier runs again from their JSON files", CommandSet::NONE),
 ];
 
 const PRODUCE_AND_READ: CommandSet = CommandSet::PRODUCE.union(CommandSet::CONSUME);
 
 /// The keys that `share` has for its backlog.
-const SHARE_KEYS: [&str; 14] = [
+const SHARE_KEYS: [&str; 15] = [
     "bootstrap",
+    "context",
     "command-config",
     "partitions",
     "replication",
@@ -97,12 +99,16 @@ const SHARE_KEYS: [&str; 14] = [
     "broker-pid",
 ];
 
+/// The keys that `merge` has for its report.
+const MERGE_KEYS: [&str; 5] = ["out", "gate", "junit", "label", "allow-saturated"];
+
 /// Returns the default settings of a subcommand. Flags override them.
 pub(super) fn preset(command: &str) -> JobSettings {
     let pairs: &[(&str, &str)] = match command {
         "consume" => &[("producers", "0"), ("consumers", "1")],
         "e2e" => &[("consumers", "1"), ("rate", "1k")],
         "share" => &[("records", "100k"), ("size", "100"), ("threads", "1")],
+        "merge" => &[("out", "merged")],
         "churn" => &[("churn", "true"), ("producers", "0")],
         "transact" => &[("transact", "true"), ("batch", "0"), ("size", "100"), ("idempotence", "false")],
         _ => &[],
@@ -142,9 +148,10 @@ fn subcommand(name: &'static str, about: &'static str, commands: CommandSet) -> 
     let mut command = Command::new(name).about(about).max_term_width(120).next_line_help(true);
     command = match name {
         "run" => command
-            .arg(Arg::new("JOB").required(true).help("Path of a job file, or the name of a built-in job"))
+            .arg(Arg::new("JOB").required(true).help("Path of a job file or of a workload (.yaml), or the name of a built-in job"))
             .arg(option("set", "PHASE.KEY=VALUE", "Set one key of one phase.")),
-        "jobs" => command.arg(Arg::new("JOB").help("Print this job")),
+        "jobs" => command.arg(Arg::new("JOB").help("Print this job or workload")),
+        "merge" => command.arg(Arg::new("JSON").required(true).num_args(1..).help("The JSON file of each machine")),
         "report" => command.arg(Arg::new("JSON").required(true).num_args(1..).help("JSON files written by --out")),
         "drain" => command.arg(option("backlog", "BYTES", "Size of the backlog that is written first. [default: 1GB]")),
         "share" => command
@@ -162,15 +169,24 @@ fn subcommand(name: &'static str, about: &'static str, commands: CommandSet) -> 
                 "HOST:PORT of each cluster, or JSON files of earlier runs for each side (separate the runs of one \
                  side with commas)",
             ))
-            .arg(option("job", "JOB", "A job file or a job's name. [default: `produce` with the flags]"))
+            .arg(option("job", "JOB", "A job file, a workload or a job's name. [default: `produce` with the flags]"))
             .arg(option("rounds", "N", "Number of runs of each side, in turn. [default: 5]"))
             .arg(option("pid-a", "PID", "Process of the first side's broker on this machine."))
             .arg(option("pid-b", "PID", "Process of the second side's broker on this machine.")),
         _ => command,
     };
+    if ["run", "jobs", "compare"].contains(&name) {
+        command = command.arg(option(
+            "driver",
+            "FILE",
+            "For a workload: a file of OpenMessaging Benchmark's Kafka driver.",
+        ));
+    }
     let preset = preset(name);
     let applies = |key: &&JobKey| match name {
         "share" => SHARE_KEYS.contains(&key.name),
+        "merge" => MERGE_KEYS.contains(&key.name),
+        "find-max" | "compare" if ["machine", "start-at"].contains(&key.name) => false,
         _ => key.commands.intersects(commands) && !["churn", "transact"].contains(&key.name),
     };
     for key in KEYS.iter().filter(applies) {

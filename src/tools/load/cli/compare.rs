@@ -2,7 +2,7 @@
 
 use super::args::Invocation;
 use super::runner::{self, run_quietly};
-use super::{Failure, job_file, print};
+use super::{Failure, job_file, print, target};
 use crate::compare::{ComparedSide, comparison, comparison_text};
 use crate::report::{Exit, RunOutcome, overlay_page};
 use crate::sink::write;
@@ -98,9 +98,9 @@ fn job_for_side(invocation: &Invocation, side: &str, pid_flag: &str) -> Result<J
         settings.set("broker-pid", pid, &format!("--{pid_flag}"));
     }
     let job = match invocation.command_flag_values("job").last() {
-        Some(name) => job_file(name, &settings, &[])?,
+        Some(name) => job_file(invocation, name, &settings)?,
         None => Job::single("produce", &settings).map_err(|problems| Failure::usage(&problems))?,
     };
     runner::gates_of(&job)?;
-    Ok(job)
+    target::resolve(job)
 }

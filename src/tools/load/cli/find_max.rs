@@ -1,11 +1,10 @@
 //! The subcommand `find-max`: finds the highest rate that meets a goal, by bisection.
 
 use super::args::Invocation;
-use super::runner::{self, run_quietly};
-use super::{Failure, print};
+use super::runner::{self, JobRun, run_quietly};
+use super::{Failure, print, target};
 use crate::gate::Gate;
 use crate::report::{Exit, PhaseOutcome, RunOutcome, format_count, format_ms};
-use crate::sink::write;
 use ringlog_generator::job::{Job, JobSettings, parse_count};
 use ringlog_rt::Stop;
 use std::io::Write as _;
@@ -27,7 +26,7 @@ struct Step {
     rate: f64,
     /// Whether the goal was met, or why not.
     result: Result<(), String>,
-    outcome: RunOutcome,
+    ran: JobRun,
 }
 
 /// The state of the bisection.
@@ -112,7 +111,7 @@ fn job(invocation: &Invocation, rate: &str) -> Result<Job, Failure> {
     settings.set("quiet", "true", "find-max");
     let job = Job::single("find-max", &settings).map_err(|problems| Failure::usage(&problems))?;
     runner::gates_of(&job)?;
-    Ok(job)
+    target::resolve(job)
 }
 
 /// Measures the throughput without a rate limit (closed loop), from which the search's upper bound is derived.
@@ -131,26 +130,27 @@ fn closed_loop_rate(invocation: &Invocation, stop: &Stop) -> Result<f64, Failure
 
 fn measure(invocation: &Invocation, rate: f64, gates: &[Gate], stop: &Stop) -> Result<Step, Failure> {
     let rate = rate.max(1.0).round();
-    let ran = run_quietly(&job(invocation, &format!("{rate}"))?, &invocation.command_line, stop)?;
-    let outcome = ran.outcome;
+    let mut ran = run_quietly(&job(invocation, &format!("{rate}"))?, &invocation.command_line, stop)?;
+    runner::evaluate_gates(&mut ran.outcome, gates);
+    let outcome = &ran.outcome;
     let result = match outcome.judged_phases().next() {
-        Some(phase) => check_goal(phase, gates, &outcome),
+        Some(phase) => check_goal(phase, outcome),
         None => Err("nothing was measured".to_owned()),
     };
-    Ok(Step { rate, result, outcome })
+    Ok(Step { rate, result, ran })
 }
 
 /// Whether a run met the goal, or why not. The corrected latencies include the generator's own delays. So a met goal
 /// counts even if the generator was late, but a missed goal may be the generator's fault.
-fn check_goal(phase: &PhaseOutcome, gates: &[Gate], outcome: &RunOutcome) -> Result<(), String> {
-    let met = check_rate_and_gates(phase, gates, outcome);
+fn check_goal(phase: &PhaseOutcome, outcome: &RunOutcome) -> Result<(), String> {
+    let met = check_rate_and_gates(phase, outcome);
     match (met, &phase.saturated) {
         (Err(_), Some(why)) => Err(format!("generator saturated: {why}")),
         (met, _) => met,
     }
 }
 
-fn check_rate_and_gates(phase: &PhaseOutcome, gates: &[Gate], outcome: &RunOutcome) -> Result<(), String> {
+fn check_rate_and_gates(phase: &PhaseOutcome, outcome: &RunOutcome) -> Result<(), String> {
     let target = phase.target_rate.unwrap_or(0.0);
     if phase.rate < REACHED_SHARE_MIN * target {
         return Err(format!(
@@ -159,21 +159,16 @@ fn check_rate_and_gates(phase: &PhaseOutcome, gates: &[Gate], outcome: &RunOutco
             format_count(target as u64)
         ));
     }
-    for gate in gates {
-        let result = if gate.needs_verification() {
-            gate.evaluate_verification(outcome.verification.as_ref())
-        } else {
-            gate.evaluate(phase)
-        };
-        if !result.holds {
-            return Err(format!("{}: {}", result.gate, result.found));
-        }
+    if !phase.is_complete() {
+        return Err(format!("{} records didn't finish", format_count(phase.unfinished + phase.unreceived)));
     }
-    Ok(())
+    let broken = outcome.gates.iter().find(|result| !result.holds);
+    broken.map_or(Ok(()), |result| Err(format!("{}: {}", result.gate, result.found)))
 }
 
 fn format_step(step: &Step) -> String {
     let p99 = step
+        .ran
         .outcome
         .judged_phases()
         .next()
@@ -210,7 +205,7 @@ fn finish(invocation: &Invocation, goals: &[String], steps: Vec<Step>, stop: &St
     let best = steps.iter().filter(|step| step.result.is_ok()).max_by(|a, b| a.rate.total_cmp(&b.rate));
     let failed = steps.iter().filter(|step| step.result.is_err()).min_by(|a, b| a.rate.total_cmp(&b.rate));
     let best_rates = best.map(|step| {
-        let phase = step.outcome.judged_phases().next();
+        let phase = step.ran.outcome.judged_phases().next();
         (step.rate, phase.map_or(0.0, |phase| phase.bytes_per_second))
     });
     let mut text = conclusion(&goals.join(" and "), best_rates, failed.map(|step| step.rate));
@@ -220,11 +215,13 @@ fn finish(invocation: &Invocation, goals: &[String], steps: Vec<Step>, stop: &St
         text.push_str("The generator itself was the limit, so this says little about the broker.\n");
     }
     print(&text);
-    let out = invocation.settings.value("out");
-    if let (false, Some(best)) = (out.is_empty(), best) {
-        let path = format!("{out}.json");
-        write(&path, best.outcome.json().as_bytes()).map_err(|error| Failure::run(&error))?;
-        let _ = writeln!(std::io::stderr(), "written: {path}, the run at that rate");
+    if let Some(step) = best.or(failed).filter(|_| !invocation.settings.value("out").is_empty()) {
+        let _ = writeln!(
+            std::io::stderr(),
+            "the files are those of the run at {} records/s",
+            format_count(step.rate as u64)
+        );
+        runner::write_files(&job(invocation, "max")?, &step.ran)?;
     }
     Ok(match best {
         _ if stop.requests() > 0 => Exit::Interrupted,

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `args` | subcommands and flags, from the table of keys |
 //! | `runner` | runs a job: phases, verification, gates, files |
+//! | `target` | the cluster and the client's properties |
+//! | `merge` | joins the results of several machines |
 //! | `find_max` | finds the highest rate that meets a goal |
 //! | `share` | lets a share group work off a backlog |
 //! | `compare` | compares two clusters with one job, or the results of earlier runs |
@@ -11,9 +13,12 @@
 mod args;
 mod compare;
 mod find_max;
+mod merge;
 mod runner;
 mod share;
+mod target;
 
+use crate::omb;
 use crate::report::{Exit, RunOutcome};
 use args::Invocation;
 use ringlog_generator::job::{BUILTIN, Job, JobSettings, builtin};
@@ -66,10 +71,8 @@ fn dispatch(invocation: &Invocation) -> Result<Exit, Failure> {
         "report" => report(invocation),
         "share" => share::share(invocation),
         "find-max" => find_max::find_max(invocation),
-        _ => {
-            let outcome = runner::run(&job_of(invocation)?, &invocation.command_line)?;
-            Ok(outcome.exit)
-        }
+        "merge" => merge::merge(invocation),
+        _ => runner::run(&job_of(invocation)?, &invocation.command_line),
     }
 }
 
@@ -79,7 +82,7 @@ fn job_of(invocation: &Invocation) -> Result<Job, Failure> {
     let parsed = match invocation.command.as_str() {
         "run" => {
             let name = invocation.positional.first().map_or("", String::as_str);
-            return job_file(name, flags, &invocation.overrides);
+            return target::resolve(job_file(invocation, name, flags)?);
         }
         "drain" => {
             let job = builtin("backlog").expect("a built-in job");
@@ -87,10 +90,32 @@ fn job_of(invocation: &Invocation) -> Result<Job, Failure> {
         }
         name => Job::single(name, &args::preset(name).with(flags)),
     };
-    parsed.map_err(|problems| Failure::usage(&problems))
+    target::resolve(parsed.map_err(|problems| Failure::usage(&problems))?)
 }
 
-fn job_file(name: &str, flags: &JobSettings, overrides: &[String]) -> Result<Job, Failure> {
+/// Translates a workload of OpenMessaging Benchmark. Also returns it as the text of a job file.
+fn workload(invocation: &Invocation, path: &str, flags: &JobSettings) -> Result<(Job, String), Failure> {
+    let driver = invocation.command_flag_values("driver").last();
+    let mut it = omb::translate(path, driver).map_err(|why| Failure::usage(&[why]))?;
+    if flags.is_set("context") {
+        it.settings.remove("bootstrap");
+    }
+    let table =
+        toml::Table::from_iter(it.settings.into_iter().map(|(key, value)| (key.to_owned(), value.into())));
+    let text = table.to_string();
+    let mut job = Job::parse(path, &text, flags, &invocation.overrides)
+        .map_err(|problems| Failure::usage(&problems))?;
+    (job.phases[0].name, job.phases[0].load.security) = (it.name.clone(), it.security);
+    Ok((Job { name: it.name, driver: Some(it.driver), notes: it.notes, ..job }, text))
+}
+
+fn job_file(invocation: &Invocation, name: &str, flags: &JobSettings) -> Result<Job, Failure> {
+    if omb::is_workload(name) {
+        return Ok(workload(invocation, name, flags)?.0);
+    }
+    if invocation.command_flag_values("driver").next().is_some() {
+        return Err(Failure::usage(&[format!("--driver needs a workload (.yaml), which {name} isn't")]));
+    }
     let text = match builtin(name) {
         Some(job) => job.text.to_owned(),
         None => ringlog_rt::read_text(name).map_err(|error| {
@@ -102,7 +127,7 @@ fn job_file(name: &str, flags: &JobSettings, overrides: &[String]) -> Result<Job
             Failure::usage(&[format!("job {name:?}: {error}; {hint}")])
         })?,
     };
-    Job::parse(name, &text, flags, overrides).map_err(|problems| Failure::usage(&problems))
+    Job::parse(name, &text, flags, &invocation.overrides).map_err(|problems| Failure::usage(&problems))
 }
 
 fn jobs(invocation: &Invocation) -> Result<Exit, Failure> {
@@ -115,6 +140,11 @@ fn jobs(invocation: &Invocation) -> Result<Exit, Failure> {
                 let _ = writeln!(text, "{:<16} {about}", job.name);
             }
             text.push_str("\n`ringlog-load run NAME` runs one, `ringlog-load jobs NAME` prints it.\n");
+        }
+        Some(path) if omb::is_workload(path) => {
+            let (job, settings) = workload(invocation, path, &invocation.settings)?;
+            job.notes.iter().for_each(|note| _ = writeln!(text, "# {note}"));
+            text.push_str(&settings);
         }
         Some(name) => match builtin(name) {
             Some(job) => text.push_str(job.text),

@@ -2,20 +2,21 @@
 
 use super::{Failure, print};
 use crate::gate::{Gate, junit};
+use crate::omb;
 use crate::report::{
     ClusterOutcome, Exit, PhaseInput, PhaseOutcome, RunOutcome, Verification, format_utc, page, summary,
 };
 use crate::sink::{Progress, Sinks, hgrm, write};
 use ringlog_base::{Order, plural};
-use ringlog_client::ClientSecurity;
 use ringlog_generator::engine::{Engine, LedgerOptions, PhaseRun, TargetTopics};
 use ringlog_generator::interval_log::IntervalLog;
-use ringlog_generator::job::{Check, Job, Load, Phase, StopAt, Warmup};
+use ringlog_generator::job::{Check, Job, Load, Machine, Phase, StartAt, StopAt, Warmup};
+use ringlog_generator::machines::{MachineInterval, MachineRun};
 use ringlog_generator::measure::Measures;
 use ringlog_generator::observe::check_metrics_page;
 use ringlog_rt::Stop;
 use std::io::Write as _;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 /// Maximum number of consumers that read back acknowledged records.
@@ -27,20 +28,66 @@ const READ_BACK_TIME_MAX: Duration = Duration::from_hours(4);
 /// The results of a run.
 pub(super) struct JobRun {
     pub(super) outcome: RunOutcome,
-    /// Measurements by phase name.
-    measures: Vec<(String, Box<Measures>)>,
-    interval_log: Vec<u8>,
+    /// The totals and the files of each phase.
+    phases: Vec<(Box<Measures>, PhaseFiles)>,
+}
+
+impl JobRun {
+    pub(super) fn new(outcome: RunOutcome) -> Self {
+        JobRun { outcome, phases: Vec::new() }
+    }
+
+    pub(super) fn add_phase(&mut self, outcome: PhaseOutcome, files: PhaseFiles, run: PhaseRun) {
+        let intervals = Vec::from_iter(files.machine_intervals.try_iter());
+        let machine_run = (!intervals.is_empty()).then(|| MachineRun::new(intervals, &run));
+        self.outcome.phases.push(PhaseOutcome { machine_run, ..outcome });
+        self.phases.push((Box::new(run.totals.measures), files));
+    }
+}
+
+/// What the sinks of a phase collect for the result files.
+pub(super) struct PhaseFiles {
+    log: Receiver<Vec<u8>>,
+    omb_periods: Receiver<(String, serde_json::Value)>,
+    machine_intervals: Receiver<MachineInterval>,
+}
+
+impl PhaseFiles {
+    /// `awaits_merge` says that this is one of several machines.
+    pub(super) fn new(job: &Job, phase: &Phase, awaits_merge: bool) -> (Self, Sinks) {
+        let (load, mut sinks) = (&phase.load, Sinks::default());
+        let ((to_log, log), (to_periods, omb_periods), (to_merge, machine_intervals)) =
+            (channel(), channel(), channel());
+        if !load.out.is_empty() {
+            let is_first = job.phases[0].name == phase.name;
+            let start_ms =
+                load.start_at.filter(|_| is_first).map_or_else(wall_ms, |at| (at / 1_000_000).cast_signed());
+            sinks.0.push(Box::new(IntervalLog::new(&phase.name, job.phases.len() == 1, start_ms, to_log)));
+        }
+        if job.driver.is_some() {
+            sinks.0.push(Box::new(omb::Periods::new(load, to_periods)));
+        }
+        if awaits_merge {
+            sinks.0.push(Box::new(to_merge));
+        }
+        (PhaseFiles { log, omb_periods, machine_intervals }, sinks)
+    }
 }
 
 /// Runs a job, prints its summary and writes its files.
-pub(super) fn run(job: &Job, line: &[String]) -> Result<RunOutcome, Failure> {
-    let gates = gates_of(job)?;
-    let mut ran = run_quietly(job, line, &Stop::default())?;
-    evaluate_gates(&mut ran.outcome, &gates);
-    let load = &job.phases[0].load;
+pub(super) fn run(job: &Job, line: &[String]) -> Result<Exit, Failure> {
+    let mut gates = gates_of(job)?;
+    // One of several machines has only a part of the figures, so `merge` evaluates the gates.
+    gates.retain(|_| job.phases[0].load.machine.count == 1);
+    conclude(job, run_quietly(job, line, &Stop::default())?, &gates)
+}
+
+/// Evaluates the gates, prints the summary and writes the files.
+pub(super) fn conclude(job: &Job, mut ran: JobRun, gates: &[Gate]) -> Result<Exit, Failure> {
+    evaluate_gates(&mut ran.outcome, gates);
     print(&summary(&ran.outcome));
-    write_files(load, &ran)?;
-    Ok(ran.outcome)
+    write_files(job, &ran)?;
+    Ok(ran.outcome.exit)
 }
 
 /// Parses a job's gates: the conditions that the run must meet.
@@ -53,14 +100,10 @@ pub(super) fn gates_of(job: &Job) -> Result<Vec<Gate>, Failure> {
 
 /// Runs a job without checking its gates (pass conditions), writing result files or printing a summary.
 pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<JobRun, Failure> {
-    let mut phases = job.phases.clone();
-    for load in phases.iter_mut().map(|phase| &mut phase.load) {
-        load.stop = stop.clone();
-        if !load.command_config.is_empty() {
-            load.security = ClientSecurity::read(&load.command_config).map_err(|why| Failure::run(&why))?;
-        }
-    }
-    let first = topic_load(&phases);
+    let mut job = job.clone();
+    job.phases.iter_mut().for_each(|phase| phase.load.stop = stop.clone());
+    let first = topic_load(&job.phases);
+    job.notes.iter().for_each(|note| _ = writeln!(std::io::stderr(), "note: {note}"));
     let problems: Vec<String> =
         first.metrics.iter().filter_map(|place| check_metrics_page(place).err()).collect();
     if !problems.is_empty() {
@@ -69,11 +112,12 @@ pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<Job
     let mut outcome = RunOutcome::new(&job.name, &job.about, line);
     let start_ms = wall_ms();
     outcome.started = format_utc(start_ms);
-    (outcome.label, outcome.seed) = (first.label.clone(), first.seed);
+    (outcome.label, outcome.seed, outcome.driver) = (first.label.clone(), first.seed, job.driver.clone());
     let mut engine = Engine::prepare(&first).map_err(|error| Failure::run(&error))?;
     outcome.cluster = ClusterOutcome::from(&engine.target().cluster);
-    let mut ran = JobRun { outcome, measures: Vec::new(), interval_log: Vec::new() };
-    let result = run_phases(&mut engine, &phases, &mut ran);
+    outcome.cluster.notes.extend(job.notes.clone());
+    let mut ran = JobRun::new(outcome);
+    let result = run_phases(&mut engine, &job, &mut ran);
     let cleaned = if first.keep_topic {
         Ok(())
     } else {
@@ -83,7 +127,7 @@ pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<Job
     if let Err(error) = cleaned {
         ran.outcome.cluster.notes.push(format!("the topic of this run couldn't be deleted: {error}"));
     }
-    ran.outcome.exit = exit_of(&ran.outcome, &phases, stop);
+    ran.outcome.exit = exit_of(&ran.outcome, &job.phases, stop.requests() > 0);
     Ok(ran)
 }
 
@@ -93,45 +137,33 @@ fn topic_load(phases: &[Phase]) -> Load {
     producing.unwrap_or(&phases[0]).load.clone()
 }
 
-fn run_phases(engine: &mut Engine, phases: &[Phase], ran: &mut JobRun) -> Result<(), Failure> {
+fn run_phases(engine: &mut Engine, job: &Job, ran: &mut JobRun) -> Result<(), Failure> {
+    let (phases, first, began_ms) = (&job.phases, &job.phases[0].load, wall_ms());
     let verify = phases.iter().any(|phase| phase.load.verify);
-    // The consumers of the run itself see every record only if a single phase both produces and consumes.
-    let live = phases.len() == 1 && phases[0].load.consumes() && phases[0].load.produces();
+    // Only then do the consumers of the run itself see every record once. Groups repeat records after a rebalance.
+    let live =
+        phases.len() == 1 && first.measures_e2e() && first.subscriptions == 0 && first.machine.count == 1;
     let keep = LedgerOptions { acks: verify || phases.len() > 1, receipts: verify && live };
     for phase in phases {
-        let run = run_phase(engine, phase, keep, ran)?;
+        let (load, (files, mut sinks)) = (&phase.load, PhaseFiles::new(job, phase, first.machine.count > 1));
+        if !load.quiet {
+            sinks.0.push(Box::new(Progress::new(&phase.name, &describe_phase(load, engine.target()))));
+        }
+        let run = engine.run_phase(load, keep, Box::new(sinks)).map_err(|error| Failure::run(&error))?;
         let interrupted = run.interrupted;
-        ran.outcome.phases.push(PhaseOutcome::of(&PhaseInput { phase, run: &run }));
-        ran.measures.push((phase.name.clone(), Box::new(run.totals.measures)));
+        ran.add_phase(PhaseOutcome::of(&PhaseInput { phase, run: &run }), files, run);
         if interrupted {
             break;
         }
     }
     if verify {
-        let failed = if live { None } else { read_back(engine, phases).err().map(|failure| failure.text) };
-        ran.outcome.verification = Some(Verification { failed, ..engine.ledger().compare() });
+        // Records that the consumers haven't reached in time needn't be lost.
+        let is_read = live && ran.outcome.phases[0].unreceived == 0;
+        let failed = if is_read { None } else { read_back(engine, phases).err().map(|failure| failure.text) };
+        let (cleanup, age) = (engine.target().cleanup, Duration::from_millis(wall_ms().abs_diff(began_ms)));
+        ran.outcome.verification = Some(Verification { failed, ..engine.ledger().compare(cleanup, age) });
     }
     Ok(())
-}
-
-fn run_phase(
-    engine: &mut Engine,
-    phase: &Phase,
-    keep: LedgerOptions,
-    ran: &mut JobRun,
-) -> Result<PhaseRun, Failure> {
-    let load = &phase.load;
-    let (done, log) = channel();
-    let mut sinks = Sinks::default();
-    if !load.quiet {
-        sinks.0.push(Box::new(Progress::new(&phase.name, &describe_phase(load, engine.target()))));
-    }
-    if !load.out.is_empty() {
-        sinks.0.push(Box::new(IntervalLog::new(&phase.name, wall_ms(), done)));
-    }
-    let run = engine.run_phase(load, keep, Box::new(sinks)).map_err(|error| Failure::run(&error))?;
-    ran.interval_log.extend(log.try_iter().flatten());
-    Ok(run)
 }
 
 /// A one-line description of a phase.
@@ -168,8 +200,13 @@ fn read_back(engine: &mut Engine, phases: &[Phase]) -> Result<(), Failure> {
     let load = Load {
         producers: 0,
         consumers,
+        group_size: consumers,
+        subscriptions: 0,
+        per_topic: false,
+        hold_back: 0,
+        machine: Machine::ONLY,
         until: StopAt::End,
-        from: ringlog_generator::job::StartAt::Beginning,
+        from: StartAt::Beginning,
         check: Check::Records,
         warmup: Warmup::Fixed(Duration::ZERO),
         duration: READ_BACK_TIME_MAX,
@@ -188,16 +225,23 @@ fn read_back(engine: &mut Engine, phases: &[Phase]) -> Result<(), Failure> {
 }
 
 /// The exit code of a run before its gates are evaluated.
-fn exit_of(outcome: &RunOutcome, phases: &[Phase], stop: &Stop) -> Exit {
+pub(super) fn exit_of(outcome: &RunOutcome, phases: &[Phase], is_interrupted: bool) -> Exit {
     let allowed = phases.iter().any(|phase| phase.load.allow_saturated);
     let broken = outcome.verification.as_ref().is_some_and(|found| !found.good || found.failed.is_some());
+    // One of several machines may have only consumers.
+    let has_measured =
+        |phase: &PhaseOutcome| phase.rate > 0.0 || phase.machine_run.is_some() && phase.received.records > 0;
     if broken {
         Exit::Broken
-    } else if stop.requests() > 0 {
+    } else if is_interrupted {
         Exit::Interrupted
+    } else if outcome.machines.as_ref().is_some_and(|machines| !machines.problems.is_empty()) {
+        Exit::Failed
     } else if !allowed && outcome.judged_phases().any(|phase| phase.saturated.is_some()) {
         Exit::Saturated
-    } else if outcome.judged_phases().all(|phase| phase.rate <= 0.0) {
+    } else if !outcome.judged_phases().any(has_measured)
+        || !outcome.judged_phases().all(PhaseOutcome::is_complete)
+    {
         Exit::Failed
     } else {
         Exit::Good
@@ -221,9 +265,9 @@ pub(super) fn evaluate_gates(outcome: &mut RunOutcome, gates: &[Gate]) {
 }
 
 /// Writes the JSON, HTML, interval log, percentile and JUnit files that were requested.
-pub(super) fn write_files(load: &Load, ran: &JobRun) -> Result<(), Failure> {
+pub(super) fn write_files(job: &Job, ran: &JobRun) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::run(&error);
-    let outcome = &ran.outcome;
+    let (load, outcome) = (&job.phases[0].load, &ran.outcome);
     if !load.junit.is_empty() {
         let seconds: f64 = outcome.phases.iter().map(|phase| phase.seconds).sum();
         write(&load.junit, junit(&outcome.job, seconds, &outcome.gates).as_bytes()).map_err(failed)?;
@@ -234,16 +278,23 @@ pub(super) fn write_files(load: &Load, ran: &JobRun) -> Result<(), Failure> {
     let out = load.out.trim_end_matches(".json");
     write(&format!("{out}.json"), outcome.json().as_bytes()).map_err(failed)?;
     write(&format!("{out}.html"), page(outcome).as_bytes()).map_err(failed)?;
-    write(&format!("{out}.hlog"), &ran.interval_log).map_err(failed)?;
-    for (phase, measures) in &ran.measures {
+    let log = Vec::from_iter(ran.phases.iter().flat_map(|(_, files)| files.log.try_iter().flatten()));
+    write(&format!("{out}.hlog"), &log).map_err(failed)?;
+    for (PhaseOutcome { name: phase, .. }, (measures, files)) in outcome.phases.iter().zip(&ran.phases) {
+        if let Some(driver) = &job.driver {
+            let json =
+                omb::result_json([&outcome.job, driver], load, measures, &mut files.omb_periods.try_iter());
+            write(&format!("{out}.omb.json"), json.as_bytes()).map_err(failed)?;
+        }
         for (name, hist) in measures.hists().into_iter().filter(|(_, hist)| !hist.is_empty()) {
-            let middle = if ran.measures.len() > 1 { format!("{phase}.{name}") } else { name.to_owned() };
+            let middle = if ran.phases.len() > 1 { format!("{phase}.{name}") } else { name.to_owned() };
             write(&format!("{out}.{middle}.hgrm"), hgrm(hist).as_bytes()).map_err(failed)?;
         }
     }
+    let omb = job.driver.as_ref().map(|_| format!(" {out}.omb.json,")).unwrap_or_default();
     let _ = writeln!(
         std::io::stderr(),
-        "\nwritten: {out}.json, {out}.html, {out}.hlog and percentiles in {out}.*.hgrm"
+        "\nwritten: {out}.json,{omb} {out}.html, {out}.hlog and percentiles in {out}.*.hgrm"
     );
     Ok(())
 }

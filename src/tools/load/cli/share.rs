@@ -4,7 +4,6 @@ use super::args::Invocation;
 use super::{Failure, job_of, print};
 use crate::report::Exit;
 use crate::sink::Sinks;
-use ringlog_client::ClientSecurity;
 use ringlog_generator::engine::{Engine, LedgerOptions, SharePlan, ShareRun};
 use ringlog_generator::job::{Load, parse_count, parse_duration};
 use ringlog_generator::shape::KeyDistribution;
@@ -12,11 +11,8 @@ use ringlog_rt::Stop;
 use std::fmt::Write as _;
 
 pub(super) fn share(invocation: &Invocation) -> Result<Exit, Failure> {
-    let mut load = job_of(invocation)?.phases.swap_remove(0).load;
+    let load = job_of(invocation)?.phases.swap_remove(0).load;
     let plan = plan(invocation, &load).map_err(|problem| Failure::usage(&[problem]))?;
-    if !load.command_config.is_empty() {
-        load.security = ClientSecurity::read(&load.command_config).map_err(|why| Failure::run(&why))?;
-    }
     let mut engine = Engine::prepare(&load).map_err(|error| Failure::run(&error))?;
     let filled = engine.run_phase(&load, LedgerOptions::default(), Box::new(Sinks(Vec::new())));
     let ran = filled.and_then(|_| engine.run_share_group(&load, &plan));

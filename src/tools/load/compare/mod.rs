@@ -1,6 +1,7 @@
 //! Compares the runs of two clusters or configurations ("sides"): medians, spread, ratios, and whether the difference
 //! is significant. No I/O.
 
+mod brokers;
 mod rank;
 
 pub use rank::p_value;
@@ -98,19 +99,20 @@ fn spread(values: &[f64]) -> (f64, f64, f64) {
 
 /// The names of the phases that both sides have.
 fn shared_phases(a: &ComparedSide, b: &ComparedSide) -> Vec<String> {
-    let names = |side: &ComparedSide| -> Vec<String> {
-        side.runs
-            .first()
-            .map(|run| run.judged_phases().map(|phase| phase.name.clone()).collect())
-            .unwrap_or_default()
-    };
-    let (first, second) = (names(a), names(b));
-    first.into_iter().filter(|name| second.contains(name)).collect()
+    let mut names: Vec<String> = Vec::new();
+    for phase in a.runs.iter().flat_map(RunOutcome::judged_phases) {
+        if !names.contains(&phase.name) && phases_of(b, &phase.name).next().is_some() {
+            names.push(phase.name.clone());
+        }
+    }
+    names
 }
 
 /// Settings that say where a run goes and what it reports. All other settings shape the load.
-const NOT_THE_LOAD: [&str; 13] = [
+const NOT_THE_LOAD: [&str; 15] = [
     "bootstrap",
+    "context",
+    "start-at",
     "command-config",
     "topic",
     "keep-topic",
@@ -124,6 +126,11 @@ const NOT_THE_LOAD: [&str; 13] = [
     "junit",
     "allow-saturated",
 ];
+
+#[must_use]
+pub fn shapes_load(key: &str) -> bool {
+    !NOT_THE_LOAD.contains(&key)
+}
 
 fn phases_of<'a>(side: &'a ComparedSide, name: &'a str) -> impl Iterator<Item = &'a PhaseOutcome> {
     side.runs.iter().filter_map(move |run| run.judged_phases().find(|own| own.name == name))
@@ -142,7 +149,7 @@ fn differences(a: &ComparedSide, b: &ComparedSide, phase: &str) -> Vec<String> {
         (a != b || a.len() > 1)
             .then(|| format!("{} is {} in A and {} in B", key.name, a.join(" or "), b.join(" or ")))
     };
-    KEYS.iter().filter(|key| !NOT_THE_LOAD.contains(&key.name)).filter_map(difference).collect()
+    KEYS.iter().filter(|key| shapes_load(key.name)).filter_map(difference).collect()
 }
 
 /// The comparison. A ratio above 1 means that the second side has the higher value.
@@ -153,6 +160,10 @@ pub fn comparison(a: &ComparedSide, b: &ComparedSide) -> Vec<TableRow> {
         let ending = if side.runs.len() == 1 { "" } else { "s" };
         rows.push(TableRow::Note(format!("{letter}: {} ({} run{ending})", side.name, side.runs.len())));
     }
+    // The warning about durability comes first, and the long list of settings last.
+    let (warnings, settings): (Vec<_>, _) =
+        brokers::differences(a, b).into_iter().partition(|row| matches!(row, TableRow::Warning(_)));
+    rows.extend(warnings);
     let phases = shared_phases(a, b);
     if phases.is_empty() {
         // The runs belong to different jobs.
@@ -175,14 +186,20 @@ pub fn comparison(a: &ComparedSide, b: &ComparedSide) -> Vec<TableRow> {
         };
         rows.extend(METRICS.iter().filter_map(|metric| row(metric, &values(a, metric), &values(b, metric))));
         for (name, side) in [("A", a), ("B", b)] {
-            let (void, all) =
-                (phases_of(side, phase).filter(|own| own.saturated.is_some()).count(), side.runs.len());
-            if void > 0 {
-                rows.push(TableRow::Warning(format!(
-                    "{void} of {all} runs of {name} are void: generator saturated"
-                )));
+            let count =
+                |holds: fn(&PhaseOutcome) -> bool| phases_of(side, phase).filter(|own| holds(own)).count();
+            let flaws = [
+                (count(|own| own.saturated.is_some()), "are void: generator saturated"),
+                (count(|own| !own.is_complete()), "have records that didn't finish"),
+            ];
+            for (flawed, how) in flaws.into_iter().filter(|flaw| flaw.0 > 0) {
+                rows.push(TableRow::Warning(format!("{flawed} of {} runs of {name} {how}", count(|_| true))));
             }
         }
+    }
+    if !settings.is_empty() {
+        rows.push(TableRow::Head(vec!["the brokers' settings".to_owned()]));
+        rows.extend(settings);
     }
     rows
 }

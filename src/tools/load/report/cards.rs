@@ -14,6 +14,12 @@ pub(super) fn verdict(outcome: &RunOutcome) -> String {
         Exit::Gate => ("bad", "a gate doesn't hold"),
         Exit::Broken => ("bad", "the broker broke its word"),
         Exit::Saturated => ("bad", "void: the generator was saturated"),
+        Exit::Failed if outcome.machines.as_ref().is_some_and(|it| !it.problems.is_empty()) => {
+            ("bad", "a machine is missing")
+        }
+        Exit::Failed if !outcome.judged_phases().all(PhaseOutcome::is_complete) => {
+            ("bad", "not all that was due has finished")
+        }
         Exit::Failed => ("bad", "nothing was measured"),
         Exit::Interrupted => ("bad", "interrupted"),
         Exit::Usage => return String::new(),
@@ -40,8 +46,15 @@ pub(super) fn gates(outcome: &RunOutcome) -> String {
 /// The verdict mentions the send lag if its p99 reaches this value, because the broker then received records late.
 const LATE_NS: u64 = 1_000_000;
 
-/// Returns the summary sentence for a run without failures, which mentions if the generator sent records late.
+/// The verdict of a good run. It mentions failures that retries have overcome, or that the generator was late.
 fn lateness(outcome: &RunOutcome) -> String {
+    let failures: u64 = outcome.judged_phases().map(|phase| phase.failures).sum();
+    if failures > 0 {
+        return format!(
+            "<p class=\"verdict good\">all has finished, after {} failures</p>",
+            format_count(failures)
+        );
+    }
     let late = |phase: &PhaseOutcome| phase.latencies.get("lag").map_or(0, |lag| lag.p99_ns);
     match outcome.phases.iter().map(late).max().filter(|late| *late >= LATE_NS) {
         None => "<p class=\"verdict good\">all is well</p>".to_owned(),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `outcome` | all results of a run, as written to JSON |
 //! | `latency` | selected values of a histogram, and its percentile curve |
+//! | `machines` | the machines of a merged run, and their clocks |
 //! | `summary` | the text printed at the end of a run |
 //! | `page` | the HTML page |
 //! | `cards` | the verdict with the gates, and the most important figures of a phase |
@@ -15,6 +16,7 @@
 mod cards;
 mod distribution;
 mod latency;
+mod machines;
 mod outcome;
 mod over_time;
 mod page;
@@ -25,9 +27,10 @@ mod table;
 mod units;
 
 pub use latency::{LATENCIES, Latency};
+pub use machines::MachinesOutcome;
 pub use outcome::{
     BrokerUsage, ClusterOutcome, Exit, FlowOutcome, GeneratorHost, IntervalOutcome, OutcomeError, PhaseInput,
-    PhaseOutcome, RunOutcome, StageOutcome, Verification,
+    PhaseOutcome, RunOutcome, ShapesOutcome, StageOutcome, Verification,
 };
 pub use page::{overlay_page, page};
 pub use summary::{phase_text, summary};

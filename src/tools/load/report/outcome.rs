@@ -1,11 +1,13 @@
 //! All results of a run, as written to JSON and read back.
 
 use super::latency::Latency;
+use super::machines::MachinesOutcome;
 use crate::gate::GateResult;
 use ringlog_base::SortedMap;
 use ringlog_client::{ClusterInfo, code_name};
 use ringlog_generator::engine::PhaseRun;
 use ringlog_generator::job::Phase;
+use ringlog_generator::machines::MachineRun;
 use ringlog_generator::measure::{Flow, GeneratorLoad, RunInterval, RunPart, saturation_reason};
 use ringlog_generator::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
 pub use ringlog_generator::verify::Verification;
@@ -17,7 +19,7 @@ use std::fmt;
 pub enum Exit {
     #[default]
     Good = 0,
-    /// The run couldn't start, or nothing was measured.
+    /// The run couldn't start, nothing was measured, or records didn't finish.
     Failed = 1,
     /// Invalid command line or settings.
     Usage = 2,
@@ -41,6 +43,10 @@ pub struct GeneratorHost {
     pub kernel: String,
     pub memory_bytes: u64,
     pub load: String,
+    #[serde(default)]
+    pub boot_id: String,
+    /// The kernel's bound on the error of its clock, if the clock is synchronized.
+    pub clock_error_ns: Option<u64>,
 }
 
 /// The information that the cluster reported about itself.
@@ -50,7 +56,21 @@ pub struct ClusterOutcome {
     pub brokers: SortedMap<String, String>,
     pub versions: Vec<(i16, i16, i16)>,
     pub config: Vec<(String, String)>,
+    /// All settings of a broker, and those of a topic with the prefix `topic `.
+    #[serde(default)]
+    pub settings: SortedMap<String, String>,
     pub notes: Vec<String>,
+}
+
+/// The records that the producers have created, including those of the warm-up.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ShapesOutcome {
+    pub mean_bytes: f64,
+    /// The smallest value, the median, the 99th percentile and the largest, to three digits.
+    pub value_bytes: [u64; 4],
+    /// An estimate, within about 1 %.
+    pub distinct_keys: u64,
+    pub compression: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,7 +173,7 @@ pub struct PhaseOutcome {
     pub received: FlowOutcome,
     /// Number of batches that got an error response, by the name of the error.
     pub errors: SortedMap<String, u64>,
-    /// The number of failures: error responses, lost connections and records given up.
+    /// The number of failures: error responses, lost connections, and records that didn't finish.
     pub failures: u64,
     /// Batches that were sent again.
     pub retries: u64,
@@ -161,6 +181,18 @@ pub struct PhaseOutcome {
     pub disconnects: u64,
     /// Records whose delivery the producer abandoned after a failure.
     pub given_up: u64,
+    /// Records, transactions or connections that were due and never succeeded. They count in the latencies with their age.
+    #[serde(default)]
+    pub unfinished: u64,
+    /// The same for acknowledged records that never reached a consumer.
+    #[serde(default)]
+    pub unreceived: u64,
+    #[serde(default)]
+    pub offset_commits: u64,
+    pub shapes: Option<ShapesOutcome>,
+    /// What `merge` needs from one of several machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine_run: Option<MachineRun>,
     /// Retried batches that the broker rejected as duplicates, which acknowledges them.
     pub known_already: u64,
     /// Short-lived connections that the churn load opened and closed.
@@ -211,6 +243,10 @@ pub struct RunOutcome {
     pub host: GeneratorHost,
     pub cluster: ClusterOutcome,
     pub phases: Vec<PhaseOutcome>,
+    /// For a workload of OpenMessaging Benchmark: the name of its driver.
+    pub driver: Option<String>,
+    /// For a run that `merge` has joined.
+    pub machines: Option<MachinesOutcome>,
     /// The result of verification; `None` if nothing was verified.
     pub verification: Option<Verification>,
     /// The results of the gates.
@@ -290,8 +326,14 @@ impl PhaseOutcome {
         if name == "ack" { found.or_else(|| self.latencies.get("service")) } else { found }
     }
 
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.unfinished + self.unreceived == 0
+    }
+
     /// Summarizes the run of a phase.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one line per field")]
     pub fn of(input: &PhaseInput<'_>) -> Self {
         let PhaseInput { phase, run } = *input;
         let (load, totals, seconds) = (&phase.load, &run.totals, run.totals.seconds.max(1e-9));
@@ -342,6 +384,11 @@ impl PhaseOutcome {
             retries: counts.retries,
             disconnects: with_drain.disconnects,
             given_up: with_drain.given_up,
+            unfinished: with_drain.unfinished,
+            unreceived: with_drain.unreceived,
+            offset_commits: with_drain.offset_commits,
+            shapes: shapes(phase, run),
+            machine_run: None,
             known_already: counts.known_already,
             churned: counts.churned,
             committed: counts.committed,
@@ -369,6 +416,17 @@ pub struct PhaseInput<'a> {
     pub phase: &'a Phase,
     /// What was measured.
     pub run: &'a PhaseRun,
+}
+
+fn shapes(phase: &Phase, run: &PhaseRun) -> Option<ShapesOutcome> {
+    let sizes = Some(&run.shapes.sizes).filter(|sizes| !sizes.is_empty())?;
+    Some(ShapesOutcome {
+        mean_bytes: sizes.mean(),
+        value_bytes: [0.0, 0.5, 0.99, 1.0]
+            .map(|quantile| sizes.lowest_equivalent(sizes.value_at_quantile(quantile))),
+        distinct_keys: run.shapes.distinct_keys(),
+        compression: phase.settings.value("compression").to_owned(),
+    })
 }
 
 /// Resource usage of the brokers during the measured time.
@@ -423,6 +481,8 @@ impl From<MachineInfo> for GeneratorHost {
             kernel: machine.kernel,
             memory_bytes: machine.memory_bytes,
             load: machine.load,
+            boot_id: machine.boot_id,
+            clock_error_ns: machine.clock_error.map(|error| error.as_nanos() as u64),
         }
     }
 }
@@ -434,6 +494,7 @@ impl From<&ClusterInfo> for ClusterOutcome {
             brokers: about.brokers.iter().map(|(id, address)| (id.to_string(), address.clone())).collect(),
             versions: about.versions.clone(),
             config: about.config.clone(),
+            settings: about.settings.clone(),
             notes: about.notes.clone(),
         }
     }

@@ -6,13 +6,13 @@ use super::outcome::{PhaseOutcome, RunOutcome};
 use super::over_time::OverTime;
 use super::stages::stages_section;
 use super::summary::{
-    Facts, failure_facts, flow_facts, is_churn, is_transacting, latency_rows, timing, usage_facts,
-    verification_facts,
+    Facts, failure_facts, flow_facts, is_churn, is_transacting, latency_rows, run_facts, timing, usage_facts,
 };
 use super::svg::Mark;
 use super::table::{TableRow, facts_table, figures_table};
 use super::units::{format_bytes, format_count, format_ms};
 use crate::gate::{Gate, GateResult, escape};
+use ringlog_base::SortedSet;
 use std::fmt::Write as _;
 
 const STYLE: &str = include_str!("page.css");
@@ -32,8 +32,8 @@ pub fn page(outcome: &RunOutcome) -> String {
     );
     html.push_str(&verdict(outcome));
     html.push_str(&gates(outcome));
-    if let Some(verification) = &outcome.verification {
-        html.push_str(&facts_table(&verification_facts(verification)));
+    if outcome.verification.is_some() || outcome.machines.is_some() {
+        html.push_str(&facts_table(&run_facts(outcome)));
     }
     for phase in &outcome.phases {
         if phase.name != title(outcome) {
@@ -50,16 +50,20 @@ pub fn page(outcome: &RunOutcome) -> String {
 pub fn overlay_page(title: &str, table: &[TableRow], runs: &[(String, &RunOutcome)]) -> String {
     let mut html = head(title);
     let _ = write!(html, "<h1>{}</h1>{}", escape(title), figures_table(table));
-    for (name, about) in [("ack", "Acknowledgement, corrected"), ("e2e", "End to end, corrected")] {
-        let curves: Vec<Shown<'_>> = runs
-            .iter()
-            .filter_map(|(label, run)| {
-                let latency = run.judged_phases().last()?.latency(name)?;
+    let phases: SortedSet<&str> =
+        runs.iter().flat_map(|(_, run)| run.judged_phases()).map(|it| &*it.name).collect();
+    for phase in &phases {
+        if phases.len() > 1 {
+            let _ = write!(html, "<h2>{}</h2>", escape(phase));
+        }
+        for (name, about) in [("ack", "Acknowledgement, corrected"), ("e2e", "End to end, corrected")] {
+            let curves = Vec::from_iter(runs.iter().filter_map(|(label, run)| {
+                let latency = run.judged_phases().find(|it| it.name == *phase)?.latency(name)?;
                 Some(Shown { name: label.clone(), latency, gates: Vec::new() })
-            })
-            .collect();
-        if !curves.is_empty() {
-            let _ = write!(html, "<h3>{about}</h3>{}", percentile_curves(&curves));
+            }));
+            if !curves.is_empty() {
+                let _ = write!(html, "<h3>{about}</h3>{}", percentile_curves(&curves));
+            }
         }
     }
     html + "</body></html>\n"

@@ -1,6 +1,6 @@
 //! Formats the text that is printed at the end of a run.
 
-use super::outcome::{PhaseOutcome, RunOutcome, StageOutcome, Verification};
+use super::outcome::{PhaseOutcome, RunOutcome, ShapesOutcome, StageOutcome, Verification};
 use super::table::TableRow;
 use super::units::{format_bytes, format_count, format_ms};
 use std::fmt::Write as _;
@@ -59,11 +59,10 @@ pub fn summary(outcome: &RunOutcome) -> String {
     for phase in &outcome.phases {
         text.push_str(&phase_text(phase));
     }
-    if let Some(verification) = &outcome.verification {
-        text.push('\n');
-        for (name, fact) in verification_facts(verification) {
-            let _ = writeln!(text, "{name:<14} {fact}");
-        }
+    let facts = run_facts(outcome);
+    text.extend((!facts.is_empty()).then_some('\n'));
+    for (name, fact) in facts {
+        let _ = writeln!(text, "{name:<14} {fact}");
     }
     for gate in &outcome.gates {
         let verdict = if gate.holds { "holds " } else { "BROKEN" };
@@ -75,6 +74,12 @@ pub fn summary(outcome: &RunOutcome) -> String {
 
 /// Statements about a run, each with a short name.
 pub(super) type Facts = Vec<(String, String)>;
+
+/// What concerns all phases: the machines and the verification.
+pub(super) fn run_facts(outcome: &RunOutcome) -> Facts {
+    let machines = outcome.machines.iter().flat_map(|machines| machines.facts());
+    machines.chain(outcome.verification.iter().flat_map(verification_facts)).collect()
+}
 
 /// Formats the results of one phase.
 #[must_use]
@@ -138,9 +143,14 @@ pub(super) fn flow_facts(phase: &PhaseOutcome) -> Facts {
         );
         fact("acknowledged", text);
     }
+    if let Some(shapes) = &phase.shapes {
+        fact("records", shapes_text(shapes, phase));
+    }
     if phase.received.records > 0 {
+        let commits = Some(phase.offset_commits).filter(|count| *count > 0);
+        let commits = commits.map(|count| format!(", {} commits", format_count(count))).unwrap_or_default();
         let text = format!(
-            "{} records/s, {}/s, {} records in {} fetches",
+            "{} records/s, {}/s, {} records in {} fetches{commits}",
             format_count((phase.received.records as f64 / seconds) as u64),
             format_bytes(phase.received.bytes as f64 / seconds),
             format_count(phase.received.records),
@@ -149,6 +159,25 @@ pub(super) fn flow_facts(phase: &PhaseOutcome) -> Facts {
         fact("received", text);
     }
     facts
+}
+
+fn shapes_text(shapes: &ShapesOutcome, phase: &PhaseOutcome) -> String {
+    let sizes = match shapes.value_bytes.map(format_count) {
+        [min, .., max] if min == max => format!("{min} bytes"),
+        [min, p50, p99, max] => {
+            format!("{min} to {max} bytes (mean {:.0}, p50 {p50}, p99 {p99})", shapes.mean_bytes)
+        }
+    };
+    let keys = match shapes.distinct_keys {
+        0 => "no keys".to_owned(),
+        count => format!("about {} keys", format_count(count)),
+    };
+    let compression = match (shapes.compression.as_str(), phase.acked_wire_bytes) {
+        ("none", _) => "uncompressed".to_owned(),
+        (codec, 0) => codec.to_owned(),
+        (codec, sent) => format!("{codec} with a ratio of {:.2}", phase.acked.bytes as f64 / sent as f64),
+    };
+    format!("{sizes}, {keys}, {compression}")
 }
 
 /// The percentiles of each histogram, below a heading; empty if nothing was measured.
@@ -217,10 +246,21 @@ pub(super) fn failure_facts(phase: &PhaseOutcome) -> Facts {
         ("ms of throttling", phase.throttled_ms),
     ];
     let counted = counts.into_iter().filter(|(_, number)| *number > 0);
-    errors.into_iter().chain(counted.map(|(what, number)| (what.to_owned(), format_count(number)))).collect()
+    let counted = counted.map(|(what, number)| (what.to_owned(), format_count(number)));
+    let missing = [
+        (phase.unfinished, "were due and never acknowledged"),
+        (phase.unreceived, "never reached a consumer"),
+    ];
+    let missing = missing.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| {
+        (
+            "UNFINISHED".to_owned(),
+            format!("{} {what}; they count in the latencies with their age", format_count(count)),
+        )
+    });
+    errors.into_iter().chain(counted).chain(missing).collect()
 }
 
-pub(super) fn verification_facts(found: &Verification) -> Facts {
+fn verification_facts(found: &Verification) -> Facts {
     if let Some(why) = &found.failed {
         return vec![("verification".to_owned(), format!("failed: {why}"))];
     }
@@ -235,6 +275,13 @@ pub(super) fn verification_facts(found: &Verification) -> Facts {
         format_count(found.corrupt)
     );
     let mut facts = vec![("verification".to_owned(), text)];
+    for (count, cause) in [(found.expired, "retention"), (found.compacted, "compaction")] {
+        let text = format!(
+            "{} records were removed by the topic's {cause} before they were read",
+            format_count(count)
+        );
+        facts.extend((count > 0).then_some((String::new(), text)));
+    }
     if found.unacknowledged > 0 {
         let count = format_count(found.unacknowledged);
         let text = format!("{count} records were read that were never acknowledged, which is allowed");

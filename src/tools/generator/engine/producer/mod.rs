@@ -7,6 +7,7 @@ use super::batch_pool::{NewRecord, OpenBatch, SealedBatch};
 use super::context::ThreadContext;
 use super::sender::BrokerSender;
 use crate::arrival::Schedule;
+use crate::job::Acks;
 use crate::shape::{KeyDistribution, KeySampler, write_key};
 use crate::verify::RecordStamp;
 use ringlog_base::random::Random;
@@ -16,6 +17,7 @@ use ringlog_rt::AutoResetEvent;
 use ringlog_wire::batch::BatchHeaderFields;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::ops::{Index, IndexMut, Range};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -54,12 +56,38 @@ struct ProducerPartition {
     last_request: u64,
 }
 
+/// The partitions of a producer's topics, by their indexes among all partitions of the run.
+struct Partitions {
+    parts: Range<usize>,
+    slots: Vec<ProducerPartition>,
+}
+
+impl Partitions {
+    fn after(&self, part: usize) -> usize {
+        if part + 1 == self.parts.end { self.parts.start } else { part + 1 }
+    }
+}
+
+impl Index<usize> for Partitions {
+    type Output = ProducerPartition;
+
+    fn index(&self, part: usize) -> &ProducerPartition {
+        &self.slots[part - self.parts.start]
+    }
+}
+
+impl IndexMut<usize> for Partitions {
+    fn index_mut(&mut self, part: usize) -> &mut ProducerPartition {
+        &mut self.slots[part - self.parts.start]
+    }
+}
+
 struct ProducerState {
     schedule: Schedule,
     random: Random,
     keys: KeySampler,
     key: Vec<u8>,
-    partitions: Vec<ProducerPartition>,
+    partitions: Partitions,
     /// The partition of the next batch, for records without keys.
     next_partition: usize,
     /// Partitions with an open batch and the time at which it was opened, oldest first. Entries may be outdated.
@@ -81,6 +109,8 @@ struct ProducerState {
 pub(super) struct LoadProducer {
     pub(super) ctx: Rc<ThreadContext>,
     pub(super) id: u32,
+    /// The indexes of the topics to which the producer writes.
+    pub(super) topics: Range<usize>,
     state: RefCell<ProducerState>,
     senders: RefCell<SortedMap<i32, Rc<BrokerSender>>>,
     /// Producer ID and epoch; -1 each if the producer isn't idempotent.
@@ -125,21 +155,23 @@ impl LoadProducer {
         first: impl Fn(usize) -> u64,
     ) -> Self {
         let load = &ctx.load;
-        let count = ctx.partitions.len();
-        let partitions = (0..count)
-            .map(|part| ProducerPartition { next_number: first(part), ..ProducerPartition::default() })
-            .collect();
+        let topics = load.topics_of(id);
+        let parts = ctx.parts_of(&topics);
+        let slot = |part| ProducerPartition { next_number: first(part), ..ProducerPartition::default() };
+        // Producers that began side by side would write to the same few partitions at any time.
+        let next_partition = parts.start + id as usize * parts.len() / load.producers as usize;
+        let partitions = Partitions { slots: parts.clone().map(slot).collect(), parts };
         LoadProducer {
             ctx: Rc::clone(ctx),
             id,
+            topics,
             state: RefCell::new(ProducerState {
                 schedule: Schedule::new(&load.rate, id, load.producers, load.seed),
                 random: Random::stream(load.seed, 0x6b65 + u64::from(id)),
                 keys: KeySampler::new(load.keys),
                 key: vec![0; load.key_bytes],
                 partitions,
-                // Producers that began side by side would write to the same few partitions at any time.
-                next_partition: id as usize * count / (load.producers as usize).max(1) % count,
+                next_partition,
                 lingering: VecDeque::new(),
                 buffered: 0,
                 records_left: records_left.unwrap_or(u64::MAX),
@@ -225,11 +257,15 @@ impl LoadProducer {
         self.senders.borrow().values().for_each(|sender| sender.wake.set());
     }
 
+    fn resume_senders(&self) {
+        self.senders.borrow().values().for_each(|sender| sender.resume(self.ctx.now()));
+    }
+
     /// Adds one record to its partition's open batch.
     fn add_record(self: &Rc<Self>, state: &mut ProducerState, now: u64, due: Option<u64>) {
         let (part, key) = self.choose_partition(state);
         if state.partitions[part].open.is_none() {
-            state.partitions[part].open = Some(self.ctx.batch_pool.open(now));
+            state.partitions[part].open = Some(self.ctx.open_batch(now));
             state.lingering.push_back((part, now));
         }
         let ProducerState { partitions, records_left, space_since, .. } = state;
@@ -238,8 +274,11 @@ impl LoadProducer {
         open.lateness = open.lateness.max(due.map_or(0, |due| now.saturating_sub(due.max(*space_since))));
         let sequence = slot.next_number + open.count() as u64;
         let due_ns = self.ctx.epoch_ns(due.unwrap_or(now));
-        let stamp = RecordStamp { run: self.ctx.run, producer: self.id, sequence, due_ns };
+        let stamp = RecordStamp { run: self.ctx.plan.run, producer: self.id, sequence, due_ns };
         let full = self.ctx.batch_pool.push(open, &NewRecord { stamp, key, due });
+        if self.ctx.plan.track_acks && self.ctx.plan.target.cleanup.compacts {
+            open.keys.push(key);
+        }
         *records_left -= 1;
         if full {
             // A full batch no longer lingers. If each record fills a batch, that batch is the last entry in the queue.
@@ -253,14 +292,14 @@ impl LoadProducer {
     }
 
     /// Chooses the partition and key of the next record.
-    fn choose_partition(&self, state: &mut ProducerState) -> (usize, Option<u64>) {
+    fn choose_partition(&self, state: &mut ProducerState) -> (usize, u64) {
         if self.ctx.load.keys == KeyDistribution::None {
-            return (state.next_partition, None);
+            return (state.next_partition, 0);
         }
         let key = state.keys.draw(&mut state.random);
         let ProducerState { key: bytes, partitions, .. } = state;
         write_key(key, bytes);
-        (partition_of(bytes, partitions.len()), Some(key))
+        (partitions.parts.start + partition_of(bytes, partitions.slots.len()), key)
     }
 
     fn seal(&self, state: &mut ProducerState, part: usize, now: u64) -> Option<SealedBatch> {
@@ -268,7 +307,7 @@ impl LoadProducer {
         let open = slot.open.take()?;
         let (id, epoch) = self.producer_id.get();
         let sequence = if id < 0 { -1 } else { slot.sequence };
-        let timestamp = i64::try_from(self.ctx.epoch_ns(now) / 1_000_000).unwrap_or(0);
+        let timestamp = self.ctx.timestamp(now);
         let count = open.count();
         let stamp = BatchHeaderFields { timestamp, producer: (id, epoch, sequence), transactional: false };
         let mut batch = self.ctx.batch_pool.seal(open, part, slot.next_number, &stamp);
@@ -278,7 +317,7 @@ impl LoadProducer {
         state.buffered += batch.wire_bytes();
         self.ctx.pending.set(self.ctx.pending.get() + 1);
         if state.next_partition == part {
-            state.next_partition = (part + 1) % state.partitions.len();
+            state.next_partition = state.partitions.after(part);
         }
         Some(batch)
     }
@@ -417,26 +456,26 @@ impl LoadProducer {
             return;
         }
         let mut made = 0;
-        for _ in 0..state.partitions.len() {
+        for _ in 0..state.partitions.slots.len() {
             if made == self.ctx.load.partitions_per_request || state.records_left == 0 {
                 break;
             }
             let part = state.next_partition;
             let busy = state.partitions[part].muted || state.partitions[part].queued > 0;
             if self.ctx.leaders.of(part) != sender.broker || busy {
-                state.next_partition = (part + 1) % state.partitions.len();
+                state.next_partition = state.partitions.after(part);
                 continue;
             }
-            let mut open = self.ctx.batch_pool.open(now);
+            let mut open = self.ctx.open_batch(now);
             let next = state.partitions[part].next_number;
             let due_ns = self.ctx.epoch_ns(now);
-            let room =
-                u64::try_from(self.ctx.batch_pool.records_left(&open)).unwrap_or(0).min(state.records_left);
-            for sequence in next..next + room {
-                let stamp = RecordStamp { run: self.ctx.run, producer: self.id, sequence, due_ns };
-                self.ctx.batch_pool.push(&mut open, &NewRecord { stamp, key: None, due: None });
+            for sequence in next..next.saturating_add(state.records_left) {
+                let stamp = RecordStamp { run: self.ctx.plan.run, producer: self.id, sequence, due_ns };
+                if self.ctx.batch_pool.push(&mut open, &NewRecord { stamp, key: 0, due: None }) {
+                    break;
+                }
             }
-            state.records_left -= room;
+            state.records_left -= open.count() as u64;
             state.partitions[part].open = Some(open);
             if let Some(batch) = self.seal(state, part, now) {
                 self.enqueue(state, batch);
@@ -468,7 +507,7 @@ impl LoadProducer {
         let slot = &state.partitions[part];
         if slot.in_flight == 0 && self.ctx.leaders.of(part) != slot.broker {
             // The sender for the new leader may have waited for this batch.
-            self.wake_senders();
+            self.resume_senders();
         }
         self.unmute_when_idle(&mut state, part);
         self.report_if_done(&state, now);
@@ -489,12 +528,19 @@ impl LoadProducer {
                 measures.delay.saturating_record(batch.first_sent.saturating_sub(*due));
             }
         }
-        if self.ctx.track_acks {
-            let part = u32::try_from(batch.part).unwrap_or(0);
-            self.ctx.ledger.borrow_mut().acknowledge(part, self.id, batch.first_number, count);
+        let (ctx, part, length) = (&self.ctx, batch.part, count.cast_signed());
+        let end = match ctx.load.acks {
+            Acks::None => Some(ctx.phase.add_sent(part, length)),
+            _ => (base_offset >= 0).then_some(base_offset + length),
+        };
+        if ctx.plan.track_acks {
+            let mut ledger = ctx.ledger.borrow_mut();
+            ledger.acknowledge(part as u32, self.id, batch.first_number, count);
+            end.into_iter()
+                .for_each(|end| ledger.acknowledge_offsets(part as u32, end - length..end, &batch.keys));
         }
-        if base_offset >= 0 {
-            self.ctx.phase.set_acked_end(batch.part, base_offset + i64::try_from(count).unwrap_or(0));
+        if let Some(end) = end.filter(|_| ctx.plan.awaits_receipts()) {
+            ctx.unreceived.borrow_mut().add(part, end, count, batch.first_due());
         }
         self.release(state, batch);
     }
@@ -513,7 +559,7 @@ impl LoadProducer {
     fn report_if_done(&self, state: &ProducerState, now: u64) {
         let idle = || self.in_flight.get() == 0 && state.buffered == 0;
         if self.is_bounded && state.records_left == 0 && !self.is_done.get() && idle() {
-            let open = state.partitions.iter().any(|slot| slot.open.is_some());
+            let open = state.partitions.slots.iter().any(|slot| slot.open.is_some());
             if !open {
                 self.is_done.set(true);
                 self.ctx.phase.producer_done(now);

@@ -1,7 +1,7 @@
 //! Handles batches that weren't acknowledged: they are sent again in order, to the new leader if it has changed, or
 //! given up.
 
-use super::{LoadProducer, ProducerPartition, ProducerState, SEQUENCE_GAP_ATTEMPTS_MAX, add_sequence, nanos};
+use super::{LoadProducer, Partitions, ProducerState, SEQUENCE_GAP_ATTEMPTS_MAX, add_sequence, nanos};
 use crate::engine::batch_pool::SealedBatch;
 use ringlog_admin::retry::{RETRY_PAUSE, is_retriable};
 use ringlog_base::{ErrorCode, Order};
@@ -53,7 +53,11 @@ impl LoadProducer {
     fn give_up(&self, state: &mut ProducerState, batch: SealedBatch) {
         let count = batch.count as u64;
         self.ctx.measures.borrow_mut().counts.given_up += count;
-        if self.ctx.track_acks {
+        if batch.due_times.is_empty() {
+            self.ctx.count_unfinished(batch.created, count);
+        }
+        batch.due_times.iter().for_each(|due| self.ctx.count_unfinished(*due, 1));
+        if self.ctx.plan.track_acks {
             let part = u32::try_from(batch.part).unwrap_or(0);
             self.ctx.ledger.borrow_mut().give_up(part, self.id, batch.first_number, count);
         }
@@ -94,7 +98,7 @@ impl LoadProducer {
         state.partitions[part].queued += u32::try_from(again.len()).unwrap_or(0);
         let mut queue = sender.queue.borrow_mut();
         again.into_iter().rev().for_each(|batch| queue.push_front(batch));
-        sender.wake.set();
+        sender.resume(self.ctx.now());
     }
 
     /// Called when leaders have changed: moves waiting batches to the senders of their new leaders.
@@ -117,16 +121,16 @@ impl LoadProducer {
             sender.queue.borrow_mut().make_contiguous().order_by_key(|batch| batch.first_number);
         }
         drop(state);
-        self.wake_senders();
+        self.resume_senders();
     }
 
     /// Starts over with a new producer ID: all waiting batches get new sequence numbers. No batch may be in flight.
     pub(in crate::engine) fn restart_with_producer_id(self: &Rc<Self>, producer_id: i64, epoch: i16) {
         let mut state = self.state.borrow_mut();
         self.producer_id.set((producer_id, epoch));
-        state.partitions.iter_mut().for_each(|slot| slot.sequence = 0);
+        state.partitions.slots.iter_mut().for_each(|slot| slot.sequence = 0);
         let mut senders = self.senders();
-        let restamp = |batch: &mut SealedBatch, partitions: &mut Vec<ProducerPartition>| {
+        let restamp = |batch: &mut SealedBatch, partitions: &mut Partitions| {
             let slot = &mut partitions[batch.part];
             let before = batch.wire_bytes();
             batch.restamp(producer_id, epoch, slot.sequence);
@@ -134,7 +138,7 @@ impl LoadProducer {
             slot.sequence = add_sequence(slot.sequence, batch.count);
         };
         // Within a partition, failed batches come first, then batches that wait for a leader, and then queued batches.
-        for part in 0..state.partitions.len() {
+        for part in state.partitions.parts.clone() {
             let mut again = std::mem::take(&mut state.partitions[part].retry);
             again.order_by_key(|batch| batch.first_number);
             again.iter_mut().for_each(|batch| restamp(batch, &mut state.partitions));
@@ -148,22 +152,32 @@ impl LoadProducer {
         }
         drop(state);
         self.needs_producer_id.set(false);
-        self.wake_senders();
+        self.resume_senders();
     }
 
-    /// Gives up all waiting batches. Called when the time for draining them after the phase has run out.
-    pub(in crate::engine) fn give_up_waiting(&self) {
+    /// Gives up all records that were due and aren't acknowledged. Called when the clients close.
+    pub(in crate::engine) fn give_up_all(self: &Rc<Self>) {
+        let ctx = &self.ctx;
+        self.senders().iter().for_each(|sender| sender.fail_in_flight(self));
         let mut state = self.state.borrow_mut();
         let mut rest = std::mem::take(&mut state.leaderless);
         for sender in self.senders() {
             rest.extend(sender.queue.borrow_mut().drain(..));
         }
-        for slot in &mut state.partitions {
-            rest.append(&mut slot.retry);
-            slot.queued = 0;
+        for part in state.partitions.parts.clone() {
+            rest.append(&mut state.partitions[part].retry);
+            rest.extend(self.seal(&mut state, part, ctx.now()));
+            state.partitions[part].queued = 0;
         }
         for batch in rest {
             self.give_up(&mut state, batch);
         }
+        if ctx.load.rate.is_open() {
+            // A full buffer has kept these records from being created.
+            let (start, limit) = (ctx.start.get(), std::mem::take(&mut state.records_left));
+            let mut count = |due, count| ctx.count_unfinished(start + due, count);
+            state.schedule.take_until(ctx.end().saturating_sub(start), limit, &mut count);
+        }
+        self.wake_senders();
     }
 }
