@@ -9,6 +9,7 @@
 //! | `mount_points` | refuses a new directory whose disk isn't mounted |
 //! | `sockets` | binds the addresses |
 //! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
+//! | `named_files` | whether the files that the settings name can be used |
 //! | `log_dirs` | which of several directories the node can use |
 //! | `audit` | the files of the audit log |
 //! | `banner` | what the node prints when it serves |
@@ -34,6 +35,7 @@ mod initial;
 mod key_server;
 mod log_dirs;
 mod mount_points;
+mod named_files;
 pub mod new_users;
 mod recent_log;
 pub mod restore;
@@ -47,6 +49,7 @@ mod watch;
 
 pub use data_dir::{new_cluster_id, refuse_kafka};
 pub use log_dirs::format_dir;
+pub use named_files::file_problems;
 pub use recent_log::RecentLog;
 pub use shard_counts::{owner_count, shard_count};
 pub use start::{LogForShard, Node};

@@ -223,7 +223,7 @@ fn runtime_conf(
     rt
 }
 
-fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, String> {
+pub(super) fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, String> {
     if conf.cluster.accepts_strangers() {
         tracing::warn!(
             "every program that can reach peer.listen can act as a node: set peer.secret.file, and leave \

@@ -76,6 +76,18 @@ pub(super) fn load(listeners: &[Listener]) -> Result<TokenVerifiers, String> {
     Ok(verifiers)
 }
 
+/// Reads the files for a listener's tokens once, and asks no server.
+pub(super) fn check_files(listener: &Listener) -> Result<(), String> {
+    let Some(settings) = listener.sasl.as_ref().and_then(|sasl| sasl.tokens.as_ref()) else { return Ok(()) };
+    let checked = match &settings.keys {
+        KeySource::Server(server) => {
+            server.trust_store.as_deref().map(ringlog_rt::KeyStore::read_trust_store).transpose().map(drop)
+        }
+        KeySource::File(path) => KeyFile::read(&listener.name, path, settings.clone()).verifier().map(drop),
+    };
+    checked.map_err(|why| format!("listener {}: {why}", listener.name))
+}
+
 fn check((file, verifier): &mut (KeyFile, Arc<ArcSwap<TokenVerifier>>)) {
     let outcome = file.reload();
     let name = &file.listener;

@@ -68,6 +68,11 @@ pub enum Command {
     /// This takes about 20 seconds, in which no broker may use the data directory. The result is stored there, and the
     /// broker reads it at its next start.
     Iotune(ConfigFlags),
+    /// Measure this machine, write a configuration file for it, and say what it sustains.
+    ///
+    /// This takes about 20 seconds for each disk, in which no broker may use the log directories. It changes no setting
+    /// of the system; `ringlog check` prints the commands for that.
+    Tune(TuneFlags),
     /// Wait until the broker on this machine may stop, as the preStop hook of a pod in Kubernetes.
     ///
     /// It doesn't wait for a broker that doesn't answer. The exit status is 1 if the time is over, and 0 otherwise.
@@ -283,6 +288,28 @@ pub enum ConfigCommand {
         /// The file to read.
         file: PathBuf,
     },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct TuneFlags {
+    /// Write the configuration to this file.
+    #[arg(long, value_name = "FILE", default_value = "ringlog-tuned.toml")]
+    pub out: PathBuf,
+    /// Say how many such brokers take this rate from producers, after compression. For example 500MB/s.
+    #[arg(long, value_name = "BYTES/s", value_parser = bytes_per_second)]
+    pub rate: Option<u64>,
+    /// For --rate: how long records stay on the disks.
+    #[arg(long, value_name = "TIME", default_value = "7d", requires = "rate", value_parser = humantime::parse_duration)]
+    pub retention: std::time::Duration,
+    /// For --rate: the replication factor.
+    #[arg(long, value_name = "N", default_value = "3", requires = "rate", value_parser = clap::value_parser!(u64).range(1..))]
+    pub replicas: u64,
+    #[command(flatten)]
+    pub config: ConfigFlags,
+}
+
+fn bytes_per_second(text: &str) -> Result<u64, String> {
+    text.trim_end_matches("/s").parse::<bytesize::ByteSize>().map(|size| size.as_u64())
 }
 
 /// The sources of configuration values. Later sources win: defaults, the results of `ringlog iotune`, the profile, the

@@ -64,6 +64,7 @@ pub fn run(cli: &Cli) -> u8 {
         Command::Store { command } => store::run(command),
         Command::Restore(flags) => store::restore(flags),
         Command::Iotune(flags) => tuning::iotune(flags),
+        Command::Tune(flags) => tuning::tune(flags),
         Command::PreStop(flags) => pre_stop::run(flags),
         Command::Doctor(flags) => match ringlog_commands::diagnose(flags) {
             Ok(status) => return status,

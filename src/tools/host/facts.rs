@@ -1,5 +1,6 @@
 //! The facts about a machine that matter to a broker, and how they are read from the texts of `/proc` and `/sys`.
 
+use super::network::NetworkFacts;
 use ringlog_conf::IoBackend;
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,11 @@ pub struct Facts {
     pub log_dirs: usize,
     /// Number of processors that this process may use.
     pub processors: u16,
+    pub numa_nodes: usize,
     pub limits: Limits,
+    pub network: NetworkFacts,
+    /// What is wrong with the certificates, keys and secrets that the settings name.
+    pub file_problems: Vec<String>,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The file system type of the data directory; empty if unknown.

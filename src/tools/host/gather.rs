@@ -33,12 +33,15 @@ pub struct BrokerNeeds {
     /// The most that the process may use. In a control group, that is less than the machine has available.
     pub memory_limit_bytes: u64,
     pub backend: IoBackend,
+    /// What is wrong with the files that the settings name.
+    pub file_problems: Vec<String>,
 }
 
 /// Examines this machine. That takes half a second, because it watches the disk.
 #[must_use]
 pub fn gather(needs: &BrokerNeeds) -> Facts {
-    let BrokerNeeds { data_dir, shards, owners, log_dirs, memory_bytes, memory_limit_bytes, backend } = needs;
+    let BrokerNeeds { data_dir, shards, owners, log_dirs, memory_bytes, memory_limit_bytes, backend, .. } =
+        needs;
     let meminfo = read("/proc/meminfo");
     // The directory may not exist yet. Its file system is that of the folder in which it will be created.
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone());
@@ -55,6 +58,10 @@ pub fn gather(needs: &BrokerNeeds) -> Facts {
         log_dirs: *log_dirs,
         processors: std::thread::available_parallelism()
             .map_or(1, |count| u16::try_from(count.get()).unwrap_or(u16::MAX)),
+        numa_nodes: ringlog_conf::processor_list(&read("/sys/devices/system/node/online"))
+            .map_or(1, |all| all.len().max(1)),
+        network: super::network::gather(Path::new("/")),
+        file_problems: needs.file_problems.clone(),
         limits: parse_limits(&read("/proc/self/limits")),
         direct_io: match probe_direct_io(&existing) {
             Ok(()) => DirectIo::Works,
@@ -101,7 +108,7 @@ fn options(data_dir: &Path) -> Options {
 }
 
 /// The text of a file without surrounding blanks; empty if it can't be read.
-fn read(path: impl AsRef<Path>) -> String {
+pub(super) fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
@@ -178,6 +185,7 @@ mod tests {
             memory_bytes: 1 << 20,
             memory_limit_bytes: 2 << 20,
             backend: IoBackend::Auto,
+            file_problems: Vec::new(),
         });
         assert!(!facts.kernel.is_empty() && !facts.file_system.is_empty() && facts.processors > 0);
         assert!(facts.space.is_some_and(|(total, _)| total > 0));

@@ -18,6 +18,13 @@ const BUSY_SHARE_MAX: f64 = 0.3;
 /// Above this `vm.swappiness`, the kernel may swap out the broker's memory without need.
 const SWAPPINESS_MAX: u64 = 10;
 
+/// From this number of processors on, one processor can't receive the packets for all.
+const ONE_QUEUE_PROCESSORS_MAX: u16 = 8;
+
+/// A socket buffer should hold what the card carries in a round trip between two zones, and at least this many bytes.
+const ROUND_TRIPS_PER_SECOND: u64 = 500;
+const SOCKET_BUFFER_BYTES_MIN: u64 = 1 << 20;
+
 /// Clock sources for which each reading needs a system call and access to a slow device.
 const SLOW_CLOCKS: [&str; 5] = ["acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies"];
 
@@ -89,8 +96,9 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
         file_system(facts),
     ];
     let known = [space(facts), disk(facts), clock_source(facts), clock(facts), memory(facts)];
-    let more = [Some(swap(facts)), huge_pages(facts), frequency(facts)];
-    always.into_iter().chain(known.into_iter().chain(more).flatten()).collect()
+    let more = [Some(swap(facts)), huge_pages(facts), frequency(facts), card(facts), socket_buffers(facts)];
+    let files = facts.file_problems.iter().map(|why| ok("named file", "can't be used").fail_if(true, why));
+    always.into_iter().chain(known.into_iter().chain(more).flatten()).chain(files).collect()
 }
 
 fn ring(facts: &Facts) -> Finding {
@@ -272,6 +280,34 @@ fn frequency(facts: &Facts) -> Option<Finding> {
     Some(finding.correct_with(remedy::governor(&facts.options))).filter(|_| !governor.is_empty())
 }
 
+fn card(facts: &Facts) -> Option<Finding> {
+    let card = facts.network.card.as_ref()?;
+    let speed = card
+        .bytes_per_second
+        .map_or("of unknown speed".to_owned(), |rate| format!("{} Mbit/s", rate / 125_000));
+    let finding = ok("network card", format!("{}, {speed}, {} receive queue(s)", card.name, card.receive_queues)).warn_if(
+        card.receive_queues == 1 && !card.is_steered && facts.processors >= ONE_QUEUE_PROCESSORS_MAX,
+        "One processor receives all packets. Give the card more queues with `ethtool -L`, or let the kernel spread them.",
+    );
+    Some(finding.correct_with(remedy::steering(&card.name, facts.processors)))
+}
+
+fn socket_buffers(facts: &Facts) -> Option<Finding> {
+    let buffers @ [[.., receive], [.., send]] = facts.network.buffers?;
+    let rate = facts.network.card.as_ref().and_then(|card| card.bytes_per_second).unwrap_or(0);
+    let needed = (rate / ROUND_TRIPS_PER_SECOND).max(SOCKET_BUFFER_BYTES_MIN);
+    let finding = ok(
+        "socket buffers",
+        format!("at most {} to receive, and {} to send", size(receive), size(send)),
+    )
+    .warn_if(
+        receive.min(send) < needed,
+        "A connection carries at most one buffer in each round trip, which is too little between two zones.",
+    );
+    // The kernel uses a part of a buffer for its own data.
+    Some(finding.correct_with(remedy::socket_buffers(buffers, (2 * needed).next_power_of_two())))
+}
+
 /// Formats an error message as a sentence.
 fn sentence(error: &str) -> String {
     let mut characters = error.chars();
@@ -302,6 +338,9 @@ mod tests {
             owners: 2,
             log_dirs: 1,
             processors: 4,
+            numa_nodes: 1,
+            network: crate::NetworkFacts::default(),
+            file_problems: Vec::new(),
             limits: Limits { open_files: 1 << 20, locked_memory_bytes: 8 << 20 },
             data_dir: "/var/lib/ringlog".into(),
             file_system: "ext4".into(),
@@ -324,6 +363,33 @@ mod tests {
             frequency: ("intel_pstate".into(), "powersave".into()),
             options: Options { governors: "performance powersave".into(), ..Options::default() },
         }
+    }
+
+    #[test]
+    fn a_fast_card_needs_several_queues_and_large_buffers() {
+        let found = findings(|facts| {
+            let (name, bytes_per_second) = ("eth0".to_owned(), Some(3_125_000_000));
+            facts.network.card =
+                Some(crate::CardFacts { name, bytes_per_second, receive_queues: 1, is_steered: false });
+            (facts.processors, facts.network.buffers) = (36, Some([[1, 2, 32 << 20], [3, 4, 4 << 20]]));
+        });
+        let [card, buffers] = &found[..] else { panic!("{found:?}") };
+        assert!(
+            card.2.contains("echo f,ffffffff | tee /sys/class/net/eth0/queues/rx-0/rps_cpus"),
+            "{card:?}"
+        );
+        assert!(
+            buffers.2.contains("sysctl -w 'net.ipv4.tcp_wmem=3 4 16777216'") && !buffers.2.contains("rmem")
+        );
+    }
+
+    #[test]
+    fn a_file_that_cant_be_used_is_an_error() {
+        let found = findings(|facts| facts.file_problems.push("peer.secret.file = /x: missing".to_owned()));
+        assert!(
+            matches!(&found[..], [(_, Level::Error, why)] if why.contains("peer.secret.file")),
+            "{found:?}"
+        );
     }
 
     /// Applies `change` to the facts, and returns the subject, level, advice and commands of each warning and error.

@@ -3,6 +3,7 @@
 use super::facts::{DiskFacts, Options};
 use ringlog_rt::LARGE_RING_MEMLOCK_BYTES_MIN;
 use serde::Serialize;
+use std::fmt::Display;
 
 /// The limits to give the broker's user. They equal the limits in the systemd unit.
 const OPEN_FILES: u64 = 1 << 20;
@@ -20,11 +21,15 @@ pub struct Remedy {
 
 impl Remedy {
     /// Sets values below `/proc/sys`, which sysctl.d(5) restores.
-    fn sysctl(settings: &[(&str, u32)]) -> Self {
+    fn sysctl<T: Display>(settings: &[(&str, T)]) -> Self {
+        let now = |(name, value): &(&str, T)| match format!("{name}={value}") {
+            several if several.contains(' ') => format!("sysctl -w '{several}'"),
+            one => format!("sysctl -w {one}"),
+        };
         let lasting =
-            |(name, value): &(&str, u32)| format!("echo '{name} = {value}' >> /etc/sysctl.d/90-ringlog.conf");
+            |(name, value): &(&str, T)| format!("echo '{name} = {value}' >> /etc/sysctl.d/90-ringlog.conf");
         Remedy {
-            commands: settings.iter().map(|(name, value)| format!("sysctl -w {name}={value}")).collect(),
+            commands: settings.iter().map(now).collect(),
             lasting_commands: settings.iter().map(lasting).collect(),
         }
     }
@@ -88,6 +93,26 @@ pub(super) fn time_service() -> Remedy {
 
 pub(super) fn swappiness() -> Remedy {
     Remedy::sysctl(&[("vm.swappiness", 1)])
+}
+
+/// Lets all processors work on the packets of a card with one queue (Documentation/networking/scaling.rst).
+pub(super) fn steering(card: &str, processors: u16) -> Remedy {
+    let words = (0..processors.div_ceil(32))
+        .rev()
+        .map(|nth| format!("{:x}", (1_u64 << (processors - 32 * nth).min(32)) - 1));
+    let mask = Vec::from_iter(words).join(",");
+    Remedy::choose(&format!("/sys/class/net/{card}/queues/rx-0/rps_cpus"), &[&mask], &mask)
+}
+
+/// Raises the largest sizes of the buffers for receiving and for sending.
+pub(super) fn socket_buffers(buffers: [[u64; 3]; 2], bytes: u64) -> Remedy {
+    let all = ["net.ipv4.tcp_rmem", "net.ipv4.tcp_wmem"]
+        .into_iter()
+        .zip(buffers)
+        .filter(|(_, sizes)| sizes[2] < bytes);
+    Remedy::sysctl(&Vec::from_iter(
+        all.map(|(name, [least, first, _])| (name, format!("{least} {first} {bytes}"))),
+    ))
 }
 
 pub(super) fn huge_pages() -> Remedy {

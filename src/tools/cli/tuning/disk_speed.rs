@@ -116,10 +116,14 @@ impl DiskSpeed {
         Ok(())
     }
 
+    pub(super) fn write_rate(&self) -> u64 {
+        best(&self.writes)
+    }
+
     /// The settings that depend on the disk. `docs/install.md` explains them.
     pub(super) fn settings(&self, disks: usize) -> [Setting; 2] {
         let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= best(&self.reads) / 10 * 9);
-        let owners = (best(&self.writes) * disks as u64 / OWNER_BYTES_PER_SECOND)
+        let owners = (self.write_rate() * disks as u64 / OWNER_BYTES_PER_SECOND)
             .clamp(2, ringlog_base::limits::OWNERS_DEFAULT_MAX.into());
         [
             ("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16)))),
@@ -189,12 +193,12 @@ pub(crate) fn adapt_to_disk(layers: &mut ConfigLayers) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use ringlog_conf::{BROKER_KEYS, BrokerConf, ValueSource};
 
     /// A disk that writes and reads `rate` MB/s with 4 operations at a time, and hardly more with 16.
-    fn disk(durable_write_p50_us: u64, rate: u64) -> DiskSpeed {
+    pub(in crate::tuning) fn disk(durable_write_p50_us: u64, rate: u64) -> DiskSpeed {
         let at = |at_once, bytes_per_second| Rate { at_once, bytes_per_second };
         let rates = vec![at(1, rate * 500_000), at(4, rate * 1_000_000), at(16, rate * 1_010_000)];
         DiskSpeed {

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The default file size and duration. The whole measurement then takes about 20 seconds.
-const EFFORT: Effort = Effort { file_bytes: 1 << 30, time: Duration::from_millis(1400) };
+pub(super) const EFFORT: Effort = Effort { file_bytes: 1 << 30, time: Duration::from_millis(1400) };
 
 /// With a smaller test file, the disk's cache would be measured instead of the disk.
 const FILE_BYTES_MIN: u64 = 64 << 20;
@@ -26,7 +26,7 @@ const FILE_BYTES_MIN: u64 = 64 << 20;
 /// Messages for the operator.
 pub(crate) fn iotune(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     let conf = BrokerConf::check(sources::layers(flags), memory::default_bytes())?;
-    let speed = measure_dir(&conf, EFFORT).map_err(|problem| vec![problem])?;
+    let speed = measure_and_store(&conf, EFFORT).map_err(|problem| vec![problem])?;
     let mut layers = sources::layers(flags);
     derive_settings(&mut layers).map_err(|problem| vec![problem])?;
     print_line(&format!("{}\n{}", speed.to_text(), settings_text(&speed, &layers)));
@@ -43,9 +43,12 @@ fn settings_text(speed: &DiskSpeed, layers: &ConfigLayers) -> String {
     out
 }
 
-/// Measures the disk and stores the result.
-fn measure_dir(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
-    let dir = Path::new(&conf.data_dir);
+/// Measures the disk of a log directory. No broker can use the directory until the lock is dropped.
+pub(super) fn measure_dir(
+    conf: &BrokerConf,
+    dir: &Path,
+    effort: Effort,
+) -> Result<(DiskSpeed, DirLock), String> {
     let at = |why: String| format!("data directory {}: {why}", dir.display());
     refuse_kafka(dir)?;
     if !dir.is_dir() {
@@ -53,7 +56,7 @@ fn measure_dir(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
             at("doesn't exist; create it for the broker's user, or start the broker once".to_owned()),
         );
     }
-    let _lock = DirLock::acquire(dir).map_err(|why| format!("{why}; stop it first, both would be slow"))?;
+    let lock = DirLock::acquire(dir).map_err(|why| format!("{why}; stop it first, both would be slow"))?;
     let (_, usable) = disk_space(dir).map_err(|error| at(error.to_string()))?;
     let effort = Effort { file_bytes: effort.file_bytes.min(usable / 4), ..effort };
     if effort.file_bytes < FILE_BYTES_MIN {
@@ -61,9 +64,14 @@ fn measure_dir(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
     }
     let (seconds, size) = (effort.total().as_secs(), effort.file_bytes >> 20);
     eprintln!("measuring for up to {seconds} seconds, in a temporary file of {size} MiB");
-    let speed = run_measurement(conf, effort)?;
+    let speed = run_measurement(conf, dir, effort)?;
     speed.check().map_err(|why| format!("nothing was stored: {why}; is the disk busy?"))?;
-    let path = dir.join(FILE_NAME);
+    Ok((speed, lock))
+}
+
+fn measure_and_store(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
+    let dir = Path::new(&conf.data_dir);
+    let ((speed, _lock), path) = (measure_dir(conf, dir, effort)?, dir.join(FILE_NAME));
     // A killed run may have left its temporary file behind.
     let _ = std::fs::remove_file(path.with_extension("unfinished"));
     let stored = write_private_file(&path, speed.to_toml()?.as_bytes());
@@ -71,11 +79,11 @@ fn measure_dir(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
     Ok(speed)
 }
 
-fn run_measurement(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
+fn run_measurement(conf: &BrokerConf, dir: &Path, effort: Effort) -> Result<DiskSpeed, String> {
     // Drop the fractional seconds.
     let date = time_text().split('.').next().map(|seconds| format!("{}Z", seconds.trim_end_matches('Z')));
     let empty = DiskSpeed::new(&date.unwrap_or_default())?;
-    let mut rt = RtConf::new(1, &conf.data_dir);
+    let mut rt = RtConf::new(1, dir);
     (rt.backend, rt.spin, rt.signals) = (Some(conf.io_backend), conf.spin, true);
     let main = move |_, world: RtWorld, _: RtMesh<()>| {
         let empty = empty.clone();
@@ -108,7 +116,10 @@ mod tests {
         layers.set("data.dir", dir.to_str().unwrap(), ValueSource::Flag("--data-dir".into()));
         let conf = BrokerConf::check(layers.clone(), 1 << 30).unwrap();
         let measure_for = |millis| {
-            measure_dir(&conf, Effort { file_bytes: FILE_BYTES_MIN, time: Duration::from_millis(millis) })
+            measure_and_store(
+                &conf,
+                Effort { file_bytes: FILE_BYTES_MIN, time: Duration::from_millis(millis) },
+            )
         };
         assert!(measure_for(10).unwrap_err().contains("doesn't exist"));
         std::fs::create_dir_all(&dir).unwrap();
