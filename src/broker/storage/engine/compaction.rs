@@ -35,6 +35,9 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT_RUN_SECONDS: u64 = 8;
 const SHORT_RUN_BYTES_MAX: u64 = 1 << 30;
 
+/// The keys of this many records are looked up together.
+const LOOKUPS_AT_ONCE: usize = 32;
+
 /// Why a run ended early.
 enum CompactionError {
     /// The partition is gone or no longer compacted, or the broker stops.
@@ -285,7 +288,8 @@ impl CompactionRun {
                         }
                     }
                     BatchAction::ReadRecords => {
-                        let read = self.read_keys(&batch, |keyed| builder.add_record(&meta, &keyed)).await;
+                        let read =
+                            self.read_keys(&batch, |records| builder.add_records(&meta, records)).await;
                         read?.map_err(|()| reader.undecodable())?;
                         builder.finish_batch(&meta);
                     }
@@ -321,16 +325,24 @@ impl CompactionRun {
         self.end_step(step).await
     }
 
-    /// Calls `each` for the records of a batch. The inner error means that the records can't be decoded.
+    /// Calls `each` for groups of a batch's records, until it returns false. The inner error means that the records can't be decoded.
     async fn read_keys(
         &mut self,
         batch: &Bytes,
-        mut each: impl FnMut(KeyedRecord) -> bool,
+        mut each: impl FnMut(&[KeyedRecord]) -> bool,
     ) -> Result<Result<(), ()>, CompactionError> {
         let Ok(mut walk) = KeyReader::new(batch, self.digest) else { return Ok(Err(())) };
+        let mut group = Vec::with_capacity(LOOKUPS_AT_ONCE);
         loop {
-            match walk.step(&mut each) {
-                Ok(true) => return Ok(Ok(())),
+            let mut collect = |keyed| {
+                group.push(keyed);
+                group.len() < LOOKUPS_AT_ONCE || each(group.drain(..).as_slice())
+            };
+            match walk.step(&mut collect) {
+                Ok(true) => {
+                    each(&group);
+                    return Ok(Ok(()));
+                }
                 Ok(false) => self.end_step(Step::default()).await?,
                 Err(_) => return Ok(Err(())),
             }
@@ -377,8 +389,8 @@ impl CompactionRun {
             let decision = filter.decide(&meta, ends);
             let what = match decision {
                 BatchDecision::ExamineRecords => {
-                    let read = self.read_keys(&batch, |keyed| {
-                        filter.examine_record(&meta, &keyed);
+                    let read = self.read_keys(&batch, |records| {
+                        filter.examine_records(&meta, records);
                         true
                     });
                     read.await?.map_err(|()| reader.undecodable())?;

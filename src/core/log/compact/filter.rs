@@ -162,6 +162,12 @@ impl BatchFilter {
         self.keep.push(stays);
     }
 
+    /// Like `examine_record` for each record, but faster.
+    pub fn examine_records(&mut self, meta: &BatchMeta, records: &[KeyedRecord]) {
+        self.offset_map.map.prefetch(records);
+        records.iter().for_each(|keyed| self.examine_record(meta, keyed));
+    }
+
     fn is_kept(&self, meta: &BatchMeta, keyed: &KeyedRecord) -> bool {
         if keyed.offset >= self.offset_map.end {
             return true;

@@ -2,6 +2,7 @@
 //! entries and must keep to a memory limit.
 
 use ringlog_base::Offset;
+use ringlog_wire::batch::KeyedRecord;
 
 /// The smallest table size.
 const SLOTS_MIN: usize = 1024;
@@ -76,6 +77,14 @@ impl KeyMap {
     #[must_use]
     pub fn get(&self, digest: u128) -> Option<Offset> {
         self.find(digest).map(|slot| self.slots[slot].offset).filter(|offset| *offset >= 0)
+    }
+
+    /// Loads the slots of some records' keys into the processor's cache. These loads overlap, whereas each lookup would wait
+    /// for the memory in turn.
+    pub(super) fn prefetch(&self, records: &[KeyedRecord]) {
+        let mask = self.slots.len().wrapping_sub(1);
+        let slots = records.iter().filter_map(|record| self.slots.get(record.key? as usize & mask));
+        std::hint::black_box(slots.fold(0, |all, slot| all ^ slot.offset ^ slot.digest[0].cast_signed()));
     }
 
     /// The slot of a digest, or the free slot where it would be inserted.

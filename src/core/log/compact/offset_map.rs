@@ -136,6 +136,12 @@ impl OffsetMapBuilder {
         taken
     }
 
+    /// Like `add_record` for each record, but faster.
+    pub fn add_records(&mut self, meta: &BatchMeta, records: &[KeyedRecord]) -> bool {
+        self.map.prefetch(records);
+        records.iter().all(|keyed| self.add_record(meta, keyed))
+    }
+
     /// Must be called after the last record of a batch.
     pub fn finish_batch(&mut self, meta: &BatchMeta) {
         if !self.full {
