@@ -25,6 +25,9 @@ const READ_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 /// If a send to a full socket takes longer than this, the delay is the broker's, and not lag of the load generator.
 const SEND_NS_MAX: u64 = 2_000_000;
 
+/// No further request joins a write of this size.
+const WRITE_BYTES: usize = 64 << 10;
+
 /// The first and the longest pause between attempts to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 const CONNECT_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -164,7 +167,7 @@ impl BrokerSender {
         while let Some(true) = self.send_next(producer, encoder, writer, &mut requests).await {}
     }
 
-    /// Waits until a request can be sent, and sends it. Returns whether that succeeded, or `None` if the connection
+    /// Waits until requests can be sent, and sends them. Returns whether that succeeded, or `None` if the connection
     /// must be closed.
     async fn send_next(
         &self,
@@ -190,34 +193,53 @@ impl BrokerSender {
                 self.ready_since.set(ctx.now());
                 continue;
             }
-            if self.in_flight.borrow().len() < ctx.load.in_flight {
-                let mut batches = self.spare.borrow_mut().pop().unwrap_or_default();
-                producer.next_request(self, now, &mut batches);
-                if !batches.is_empty() {
-                    requests.last = requests.last.wrapping_add(1) & i32::MAX;
-                    self.count_sent(ctx, &batches, now);
-                    write_request(producer, encoder, requests.last, &mut batches, &mut requests.pieces);
-                    let request = InFlightRequest { correlation: requests.last, sent: now, batches };
-                    return Some(self.send(producer, request, writer, &mut requests.pieces).await);
-                }
-                self.spare.borrow_mut().push(batches);
+            self.encode_ready(producer, encoder, requests);
+            if !requests.pieces.is_empty() {
+                return Some(self.send(producer, now, writer, &mut requests.pieces).await);
             }
             self.wake.wait().await;
         }
         None
     }
 
-    /// Sends one request; false if the connection has ended.
+    /// Encodes the requests that can be sent now, and counts them as in flight. Small ones share a write, because
+    /// the kernel's work for each write is most of the generator's processor time.
+    fn encode_ready(
+        &self,
+        producer: &Rc<LoadProducer>,
+        encoder: &mut ProduceEncoder,
+        requests: &mut RequestBuffer,
+    ) {
+        let (ctx, mut bytes) = (&producer.ctx, 0);
+        let in_flight_max = if ctx.load.acks == Acks::None { 1 } else { ctx.load.in_flight };
+        while bytes < WRITE_BYTES && self.in_flight.borrow().len() < in_flight_max {
+            let (now, mut batches) = (ctx.now(), self.spare.borrow_mut().pop().unwrap_or_default());
+            producer.next_request(self, now, &mut batches);
+            if batches.is_empty() {
+                self.spare.borrow_mut().push(batches);
+                break;
+            }
+            bytes += batches.iter().map(SealedBatch::wire_bytes).sum::<usize>();
+            requests.last = requests.last.wrapping_add(1) & i32::MAX;
+            self.count_sent(ctx, &batches, now);
+            write_request(producer, encoder, requests.last, &mut batches, &mut requests.pieces);
+            self.in_flight.borrow_mut().push_back(InFlightRequest {
+                correlation: requests.last,
+                sent: now,
+                batches,
+            });
+        }
+    }
+
+    /// Sends the encoded requests; false if the connection has ended.
     async fn send(
         &self,
         producer: &Rc<LoadProducer>,
-        request: InFlightRequest,
+        began: u64,
         writer: &mut dyn FrameWriter,
         pieces: &mut Vec<Bytes>,
     ) -> bool {
         let ctx = &producer.ctx;
-        let began = request.sent;
-        self.in_flight.borrow_mut().push_back(request);
         let sent = writer.send(pieces).await.is_ok();
         let now = ctx.now();
         if let Some(request) =
