@@ -518,6 +518,13 @@ fn a_stopped_broker_shows_in_the_corrected_latency() {
 }
 
 #[test]
+fn records_that_a_stall_has_kept_from_the_warm_up_dont_raise_the_rate() {
+    let cluster = Cluster::start(Fault::Stop(0), newest_versions);
+    let outcome = cluster.run("late", &["--rate", "200", "--warmup", "1s", "--duration", "1s"]);
+    assert!(outcome.phases[0].rate < 202.0, "{}", outcome.phases[0].rate);
+}
+
+#[test]
 fn throttling_is_obeyed() {
     let cluster = Cluster::start(Fault::Throttle(20), newest_versions);
     let outcome = cluster.run("throttle", &["--in-flight", "1"]);

@@ -291,6 +291,37 @@ fn topics_are_read_once_or_again_and_again() {
 }
 
 #[test]
+fn a_consumer_fails_if_its_broker_stops_answering() {
+    let broker = Broker::start("frozen");
+    assert!(broker.load(&["produce", "--topic", "t", "--records", "100"]).status.success());
+    let (mut command, out) = (Command::new(env!("CARGO_BIN_EXE_ringlog-load")), broker.path("frozen"));
+    command.args([
+        "consume",
+        "--bootstrap",
+        &broker.address,
+        "--allow-saturated",
+        "--topic",
+        "t",
+        "--out",
+        &out,
+    ]);
+    command
+        .args(["--duration", "1h", "--warmup", "0s", "--interval", "100ms"])
+        .stderr(Stdio::piped())
+        .stdout(Stdio::null());
+    let mut running = command.spawn().expect("the load generator starts");
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(running.stderr.take().expect("a pipe")))
+        .map_while(Result::ok);
+    lines.find(|line| line.contains("measure "));
+    let freeze = format!("kill -STOP {}; sleep 2; kill -TERM {}", broker.process.id(), running.id());
+    Command::new("sh").args(["-c", &freeze]).status().expect("a shell");
+    lines.for_each(drop);
+    running.wait().expect("it ends");
+    let phase = RunOutcome::read(&format!("{out}.json")).expect("its result").phases.remove(0);
+    assert!(phase.unfinished == 1 && phase.latencies["service"].max_ns > 1_500_000_000, "{phase:?}");
+}
+
+#[test]
 fn backlogs_are_drained_and_connections_come_and_go() {
     let broker = Broker::start("drain");
     let run = ["drain", "--backlog", "5MB", "--rate", "500", "--partitions", "2"];

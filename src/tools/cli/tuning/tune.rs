@@ -35,6 +35,9 @@ pub(crate) fn tune(flags: &TuneFlags) -> Result<(), Vec<String>> {
     if ringlog_rt::read_text(&flags.out).is_ok_and(|text| !text.is_empty() && !text.starts_with(HEADING)) {
         return Err(vec![format!("{out} exists, and `ringlog tune` didn't write it; choose another --out")]);
     }
+    if flags.out.parent().is_some_and(|folder| !Path::new(".").join(folder).is_dir()) {
+        return Err(vec![format!("{out}: the folder doesn't exist")]);
+    }
     let disks = measure_disks(&conf).map_err(|problem| vec![problem])?;
     let facts = gather(&check::needs(&conf));
     let demand = flags.rate.map(|bytes_per_second| Demand {

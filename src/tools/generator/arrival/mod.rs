@@ -55,6 +55,14 @@ impl Rate {
         }
     }
 
+    /// The most arrivals between two times in seconds, with a margin for chance.
+    #[must_use]
+    pub fn count_max(&self, from: f64, to: f64) -> f64 {
+        let expected =
+            if self.is_open() { self.count_until(to) - self.count_until(from) } else { f64::INFINITY };
+        expected.ceil() + if matches!(self, Rate::Poisson(_)) { 4.0 * expected.sqrt() } else { 0.0 }
+    }
+
     /// Whether records are sent at given times, regardless of the broker's speed.
     #[must_use]
     pub fn is_open(&self) -> bool {

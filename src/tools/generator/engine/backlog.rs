@@ -1,5 +1,6 @@
 //! Follows the backlog of a phase whose consumers are held back: it grows to a given size, and is then drained.
 
+use super::producer::nanos;
 use crate::job::Load;
 use crate::measure::Counts;
 
@@ -10,30 +11,37 @@ const DRAINED_RECORDS: u64 = 1000;
 pub(super) enum BacklogEvent {
     Built,
     Drained,
+    /// The backlog will never be built or drained, so the phase has to end.
+    Stalled,
 }
 
 pub(super) struct Backlog {
-    readers: u64,
-    /// Numbers of records, counted for each subscription.
+    /// The number of records, added up over the subscriptions.
     wanted: u64,
-    waiting: u64,
+    patience: u64,
+    progressed_at: u64,
     last_event: Option<BacklogEvent>,
 }
 
 impl Backlog {
     pub(super) fn new(load: &Load) -> Self {
         let wanted = (load.hold_back as f64 / load.sizes.mean().max(1.0)) as u64;
-        Backlog { readers: load.readers().into(), wanted, waiting: 0, last_event: None }
+        Backlog { wanted, patience: nanos(load.request_timeout), progressed_at: 0, last_event: None }
     }
 
-    /// Adds the counts of an interval.
-    pub(super) fn add(&mut self, counts: &Counts) -> Option<BacklogEvent> {
-        let added = counts.acked.records * self.readers;
-        self.waiting = (self.waiting + added).saturating_sub(counts.received.records);
+    /// Takes the counts of an interval that has ended at `now`, and the number of offsets that wait then.
+    pub(super) fn add(&mut self, now: u64, waiting: u64, counts: &Counts) -> Option<BacklogEvent> {
+        let progress = if self.last_event.is_none() { counts.acked } else { counts.received };
+        if progress.records > 0 {
+            self.progressed_at = now;
+        }
         self.last_event = Some(match self.last_event {
-            None if self.waiting >= self.wanted => BacklogEvent::Built,
-            Some(BacklogEvent::Built) if self.waiting <= DRAINED_RECORDS.max(added / 10) => {
+            None if waiting >= self.wanted => BacklogEvent::Built,
+            Some(BacklogEvent::Built) if waiting <= DRAINED_RECORDS.max(progress.records / 10) => {
                 BacklogEvent::Drained
+            }
+            None | Some(BacklogEvent::Built) if now - self.progressed_at > self.patience => {
+                BacklogEvent::Stalled
             }
             _ => return None,
         });
@@ -44,15 +52,24 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use BacklogEvent::{Built, Drained, Stalled};
+
+    /// The events of intervals, each with its backlog and its numbers of acknowledged and received records.
+    fn events(intervals: &[[u64; 3]]) -> Vec<(u64, BacklogEvent)> {
+        let mut backlog = Backlog { wanted: 5000, patience: 1, progressed_at: 0, last_event: None };
+        let add = |(now, [waiting, acked, received]): (u64, &[u64; 3])| {
+            let mut counts = Counts::default();
+            (counts.acked.records, counts.received.records) = (*acked, *received);
+            Some((now, backlog.add(now, *waiting, &counts)?))
+        };
+        (1..).zip(intervals).filter_map(add).collect()
+    }
 
     #[test]
-    fn a_backlog_is_built_once_and_drained_once() {
-        let mut backlog = Backlog { readers: 2, wanted: 10_000, waiting: 0, last_event: None };
-        let events = [0, 0, 9000, 14_500, 6000].map(|received| {
-            let mut counts = Counts::default();
-            (counts.acked.records, counts.received.records) = (3000, received);
-            backlog.add(&counts)
-        });
-        assert_eq!(events, [None, Some(BacklogEvent::Built), None, Some(BacklogEvent::Drained), None]);
+    fn a_backlog_is_built_once_and_drained_once_unless_one_side_stalls() {
+        let healthy = [[3000, 9, 0], [6000, 9, 0], [4000, 9, 9], [500, 9, 9], [9000, 0, 0], [9000, 0, 0]];
+        assert_eq!(events(&healthy), [(2, Built), (4, Drained)]);
+        assert_eq!(events(&[[3000, 9, 0], [3000, 0, 0], [3000, 0, 0]]), [(3, Stalled)]);
+        assert_eq!(events(&[[6000, 9, 0], [7000, 9, 0], [8000, 9, 0]]), [(1, Built), (3, Stalled)]);
     }
 }

@@ -100,9 +100,14 @@ impl Conductor {
             return;
         };
         self.sink.on_interval(run_interval, &measures);
-        match self.backlog.as_mut().and_then(|backlog| backlog.add(&run_interval.counts)) {
+        match self
+            .backlog
+            .as_mut()
+            .and_then(|backlog| backlog.add(until, self.phase.backlog(), &run_interval.counts))
+        {
             Some(BacklogEvent::Built) => self.phase.release_consumers(),
             Some(BacklogEvent::Drained) => self.phase.end_by((start + until).saturating_add(self.duration)),
+            Some(BacklogEvent::Stalled) => self.phase.end_by(start + until),
             None => {}
         }
         if let (Warmup::Auto(max), true) = (self.warmup, from == NEVER) {

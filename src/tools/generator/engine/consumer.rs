@@ -2,6 +2,7 @@
 //! Kafka's consumer, it sends the next fetch before it processes the last response.
 
 use super::context::ThreadContext;
+use super::producer::nanos;
 use super::receipts::{Receipt, count_receipts};
 use crate::job::{StartAt, StopAt};
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use std::time::Duration;
 
 /// Pause of a connection that has nothing to fetch, or that can't be opened.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
+
+/// At the end of a phase, a fetch is overdue if it has taken this much longer than the broker may wait.
+const OVERDUE_NS: u64 = 1_000_000_000;
 
 /// The position in a partition.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +42,8 @@ pub(super) struct LoadConsumer {
     positions: RefCell<SortedMap<PartitionKey, Position>>,
     /// The node IDs of the brokers for which this consumer has a fetch task.
     brokers: RefCell<SortedSet<i32>>,
+    /// Since when each broker has owed a response. A lost connection doesn't end the wait.
+    waiting_since: RefCell<SortedMap<i32, u64>>,
     /// Rotates the order of the partitions in requests, so that no partition is always first.
     rotation: Cell<usize>,
     /// Set when a position has moved.
@@ -47,8 +53,16 @@ pub(super) struct LoadConsumer {
 impl LoadConsumer {
     /// Creates a consumer without partitions.
     pub(super) fn new(ctx: &Rc<ThreadContext>, subscription: usize) -> Rc<Self> {
-        let (positions, brokers, rotation, has_moved) = Default::default();
-        Rc::new(LoadConsumer { ctx: Rc::clone(ctx), subscription, positions, brokers, rotation, has_moved })
+        let (positions, brokers, waiting_since, rotation, has_moved) = Default::default();
+        Rc::new(LoadConsumer {
+            ctx: Rc::clone(ctx),
+            subscription,
+            positions,
+            brokers,
+            waiting_since,
+            rotation,
+            has_moved,
+        })
     }
 
     /// Replaces the consumer's partitions. One without an offset is read from where the phase begins.
@@ -79,9 +93,41 @@ impl LoadConsumer {
         }
     }
 
+    /// Counts the fetches that are overdue when a phase without producers ends. No unreceived record would show them.
+    pub(super) fn count_overdue(&self) {
+        let (ctx, mut measures) = (&self.ctx, self.ctx.measures.borrow_mut());
+        let ages = self.waiting_since.take().into_values().map(|since| ctx.now() - since);
+        for age in ages.filter(|age| *age > nanos(ctx.load.fetch_wait) + OVERDUE_NS && !ctx.load.produces()) {
+            measures.counts.unfinished += 1;
+            measures.service.saturating_record(age);
+        }
+    }
+
+    /// The partitions to fetch from a broker now, with their offsets. Starts the wait for its response if there are any.
+    fn wanted_from(&self, broker: i32) -> Vec<(PartitionKey, i64)> {
+        let (ctx, now) = (&self.ctx, self.ctx.now());
+        let is_held = ctx.load.hold_back > 0 && ctx.phase.holds_consumers(now);
+        let is_wanted = |position: &Position| {
+            let is_read = ctx.load.until == StopAt::End && position.offset >= self.end_offset(position);
+            ctx.leaders.of(position.part) == broker && !is_read && !is_held
+        };
+        let positions = self.positions.borrow();
+        let wanted = Vec::from_iter(
+            positions.iter().filter(|(_, it)| is_wanted(it)).map(|(key, it)| (*key, it.offset)),
+        );
+        let mut waiting = self.waiting_since.borrow_mut();
+        if wanted.is_empty() || !ctx.is_begun() {
+            waiting.remove(&broker);
+        } else {
+            waiting.entry(broker).or_insert(now);
+        }
+        wanted
+    }
+
     async fn fetch_from(self: Rc<Self>, broker: i32) {
         let ctx = Rc::clone(&self.ctx);
         while !ctx.closing.get() {
+            self.wanted_from(broker);
             if let Ok(mut connection) = ctx.connect(broker).await {
                 let ended = self.fetch_until_closed(broker, &mut connection).await;
                 connection.close();
@@ -110,18 +156,19 @@ impl LoadConsumer {
         let mut requests = FetchRequests::new(limits, load.fetch_sessions);
         let mut sent = self.send_fetch(broker, connection, &mut requests).await?;
         while !ctx.closing.get() {
-            let Some(sent_at) = sent else {
+            if !sent {
                 ctx.world.sleep(IDLE_PAUSE).await;
                 self.start_fetching();
                 sent = self.send_fetch(broker, connection, &mut requests).await?;
                 continue;
-            };
+            }
             let answer: FetchResponse = connection.receive_response(api::FETCH).await?;
             if ctx.closing.get() {
                 // These records have been counted as unreceived.
                 break;
             }
             let received_at = ctx.now();
+            let sent_at = self.waiting_since.borrow_mut().remove(&broker).unwrap_or(received_at);
             requests.note_response(&answer);
             let (receipts, out_of_range) = self.advance(&answer, &requests);
             if answer.throttle_time_ms > 0 {
@@ -144,28 +191,21 @@ impl LoadConsumer {
         Ok(())
     }
 
-    /// Sends a fetch for all partitions that this broker leads, and returns the time. `None` if there is nothing to fetch.
+    /// Sends a fetch for all partitions that this broker leads. Returns false if there is nothing to fetch.
     async fn send_fetch(
         &self,
         broker: i32,
         connection: &mut BrokerConnection,
         requests: &mut FetchRequests,
-    ) -> Result<Option<u64>, ClientError> {
-        let (ctx, now) = (&self.ctx, self.ctx.now());
-        let is_wanted = |position: &Position| {
-            let is_read = ctx.load.until == StopAt::End && position.offset >= self.end_offset(position);
-            ctx.leaders.of(position.part) == broker && !is_read
-        };
-        let mut wanted = Vec::from_iter(
-            self.positions.borrow().iter().filter(|(_, it)| is_wanted(it)).map(|(key, it)| (*key, it.offset)),
-        );
-        if wanted.is_empty() || ctx.load.hold_back > 0 && ctx.phase.holds_consumers(now) {
-            return Ok(None);
+    ) -> Result<bool, ClientError> {
+        let (ctx, mut wanted) = (&self.ctx, self.wanted_from(broker));
+        if wanted.is_empty() {
+            return Ok(false);
         }
         let turn = self.rotation.replace(self.rotation.get().wrapping_add(1)) % wanted.len();
         wanted.rotate_left(turn);
         connection.send_request(api::FETCH, &requests.next(&ctx.topics, &wanted)).await?;
-        Ok(Some(now))
+        Ok(true)
     }
 
     /// The partition's end offset when the phase began.

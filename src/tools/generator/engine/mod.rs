@@ -67,6 +67,8 @@ pub enum EngineError {
     Start(ringlog_rt::StartError),
     /// A broker can't be reached or returned an error.
     Client(ClientError),
+    /// The user has stopped the run outside of a phase.
+    Interrupted,
 }
 
 impl fmt::Display for EngineError {
@@ -74,6 +76,7 @@ impl fmt::Display for EngineError {
         match self {
             EngineError::Start(error) => write!(f, "{error}"),
             EngineError::Client(error) => write!(f, "{error}"),
+            EngineError::Interrupted => f.write_str("interrupted"),
         }
     }
 }
@@ -305,9 +308,14 @@ where
     F: Fn(RtWorld) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = Result<T, EngineError>> + 'static,
 {
-    let conf = RtConf { signals: false, ..conf(load, 1) };
+    let unless_stopped = move |_, world: RtWorld, _| {
+        futures_lite::future::or(task(world.clone()), async move {
+            world.stopping().await;
+            Err(EngineError::Interrupted)
+        })
+    };
     let mut answers =
-        ringlog_rt::run::<(), _, _, _>(&conf, move |_, world, _| task(world)).map_err(EngineError::Start)?;
+        ringlog_rt::run::<(), _, _, _>(&conf(load, 1), unless_stopped).map_err(EngineError::Start)?;
     answers.pop().expect("one shard returns one result")
 }
 

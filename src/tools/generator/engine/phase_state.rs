@@ -23,8 +23,8 @@ pub(super) struct PhaseState {
     failed: AtomicBool,
     /// Number of threads that are still waiting for responses.
     undrained_threads: AtomicU32,
-    /// For each partition, the offset after its last record, if nobody else writes. Only acks=0 needs this guess.
-    sent_upto: Vec<AtomicI64>,
+    /// For each partition, the offset after its last acknowledged record.
+    acked_upto: Vec<AtomicI64>,
     /// For each subscription and partition, the offset after the last record that was read.
     read_upto: Vec<Vec<AtomicI64>>,
     /// The offsets at which consumers stop, and how many entries of `read_upto` are below them.
@@ -58,7 +58,7 @@ impl PhaseState {
             unfinished_producers: AtomicU32::new(0),
             failed: AtomicBool::new(false),
             undrained_threads: AtomicU32::new(threads),
-            sent_upto: shared(reading.end_offsets),
+            acked_upto: shared(reading.end_offsets),
             read_upto: (0..reading.subscriptions).map(|_| shared(reading.first_offsets)).collect(),
             stop_offsets: reading.stops.then(|| reading.end_offsets.to_vec()),
             unread: AtomicUsize::new(unread * reading.subscriptions as usize),
@@ -153,9 +153,23 @@ impl PhaseState {
         self.read_upto.iter().map(|offsets| |part: usize| offsets[part].load(Ordering::Acquire))
     }
 
-    /// Counts records that get no acknowledgement, and returns the offset that should follow them.
+    pub(super) fn note_acked(&self, part: usize, upto: i64) {
+        self.acked_upto[part].fetch_max(upto, Ordering::AcqRel);
+    }
+
+    /// The number of offsets that wait for the consumers, added up over the subscriptions.
+    pub(super) fn backlog(&self) -> u64 {
+        let pairs = self.read_upto.iter().flat_map(|read| read.iter().zip(&self.acked_upto));
+        pairs
+            .map(|(read, acked)| {
+                (acked.load(Ordering::Acquire) - read.load(Ordering::Acquire)).max(0).unsigned_abs()
+            })
+            .sum()
+    }
+
+    /// Counts records that get no acknowledgement. Returns the offset that follows them if nobody else writes.
     pub(super) fn add_sent(&self, part: usize, count: i64) -> i64 {
-        self.sent_upto[part].fetch_add(count, Ordering::AcqRel) + count
+        self.acked_upto[part].fetch_add(count, Ordering::AcqRel) + count
     }
 
     /// Whether consumers that build a backlog have to wait.

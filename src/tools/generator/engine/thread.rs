@@ -352,7 +352,10 @@ async fn close(ctx: &ThreadContext, clients: &Clients) {
     for read_upto in ctx.phase.read_upto() {
         ctx.unreceived.borrow().beyond(&read_upto).for_each(|(due, count)| ctx.count_unreceived(due, count));
     }
-    clients.consumers.iter().for_each(|consumer| consumer.has_moved.set());
+    for consumer in &clients.consumers {
+        consumer.count_overdue();
+        consumer.has_moved.set();
+    }
     let until = ctx.now() + LEAVING_NS_MAX;
     ctx.world.sleep(Duration::from_millis(5)).await;
     while clients.subscribers.iter().any(|it| !it.has_left()) && ctx.now() < until {

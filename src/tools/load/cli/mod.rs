@@ -21,6 +21,7 @@ mod target;
 use crate::omb;
 use crate::report::{Exit, RunOutcome};
 use args::Invocation;
+use ringlog_generator::engine::EngineError;
 use ringlog_generator::job::{BUILTIN, Job, JobSettings, builtin};
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -35,6 +36,11 @@ struct Failure {
 impl Failure {
     fn usage(problems: &[String]) -> Self {
         Failure { exit: Exit::Usage, text: problems.join("\n") }
+    }
+
+    fn of_engine(error: EngineError) -> Self {
+        let exit = if matches!(error, EngineError::Interrupted) { Exit::Interrupted } else { Exit::Failed };
+        Failure { exit, text: error.to_string() }
     }
 
     fn run(error: &impl ToString) -> Self {

@@ -8,7 +8,7 @@ use crate::report::{
 };
 use crate::sink::{Progress, Sinks, hgrm, write};
 use ringlog_base::{Order, plural};
-use ringlog_generator::engine::{Engine, LedgerOptions, PhaseRun, TargetTopics};
+use ringlog_generator::engine::{Engine, EngineError, LedgerOptions, PhaseRun, TargetTopics};
 use ringlog_generator::interval_log::IntervalLog;
 use ringlog_generator::job::{Check, Job, Load, Machine, Phase, StartAt, StopAt, Warmup};
 use ringlog_generator::machines::{MachineInterval, MachineRun};
@@ -113,7 +113,7 @@ pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<Job
     let start_ms = wall_ms();
     outcome.started = format_utc(start_ms);
     (outcome.label, outcome.seed, outcome.driver) = (first.label.clone(), first.seed, job.driver.clone());
-    let mut engine = Engine::prepare(&first).map_err(|error| Failure::run(&error))?;
+    let mut engine = Engine::prepare(&first).map_err(Failure::of_engine)?;
     outcome.cluster = ClusterOutcome::from(&engine.target().cluster);
     outcome.cluster.notes.extend(job.notes.clone());
     let mut ran = JobRun::new(outcome);
@@ -149,7 +149,7 @@ fn run_phases(engine: &mut Engine, job: &Job, ran: &mut JobRun) -> Result<(), Fa
         if !load.quiet {
             sinks.0.push(Box::new(Progress::new(&phase.name, &describe_phase(load, engine.target()))));
         }
-        let run = engine.run_phase(load, keep, Box::new(sinks)).map_err(|error| Failure::run(&error))?;
+        let run = engine.run_phase(load, keep, Box::new(sinks)).map_err(Failure::of_engine)?;
         let interrupted = run.interrupted;
         ran.add_phase(PhaseOutcome::of(&PhaseInput { phase, run: &run }), files, run);
         if interrupted {
@@ -221,13 +221,18 @@ fn read_back(engine: &mut Engine, phases: &[Phase]) -> Result<(), Failure> {
     }
     engine.ledger().clear_received();
     let keep = LedgerOptions { acks: false, receipts: true };
-    engine.run_phase(&load, keep, Box::new(sinks)).map(drop).map_err(|error| Failure::run(&error))
+    let run = engine.run_phase(&load, keep, Box::new(sinks));
+    match run.map_err(Failure::of_engine)? {
+        run if run.interrupted => Err(Failure::of_engine(EngineError::Interrupted)),
+        _ => Ok(()),
+    }
 }
 
 /// The exit code of a run before its gates are evaluated.
 pub(super) fn exit_of(outcome: &RunOutcome, phases: &[Phase], is_interrupted: bool) -> Exit {
     let allowed = phases.iter().any(|phase| phase.load.allow_saturated);
-    let broken = outcome.verification.as_ref().is_some_and(|found| !found.good || found.failed.is_some());
+    let broken = outcome.verification.as_ref().is_some_and(|found| !found.good && found.failed.is_none());
+    let is_unverified = outcome.verification.as_ref().is_some_and(|found| found.failed.is_some());
     // One of several machines may have only consumers.
     let has_measured =
         |phase: &PhaseOutcome| phase.rate > 0.0 || phase.machine_run.is_some() && phase.received.records > 0;
@@ -235,7 +240,8 @@ pub(super) fn exit_of(outcome: &RunOutcome, phases: &[Phase], is_interrupted: bo
         Exit::Broken
     } else if is_interrupted {
         Exit::Interrupted
-    } else if outcome.machines.as_ref().is_some_and(|machines| !machines.problems.is_empty()) {
+    } else if is_unverified || outcome.machines.as_ref().is_some_and(|machines| !machines.problems.is_empty())
+    {
         Exit::Failed
     } else if !allowed && outcome.judged_phases().any(|phase| phase.saturated.is_some()) {
         Exit::Saturated

@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 pub(super) fn share(invocation: &Invocation) -> Result<Exit, Failure> {
     let load = job_of(invocation)?.phases.swap_remove(0).load;
     let plan = plan(invocation, &load).map_err(|problem| Failure::usage(&[problem]))?;
-    let mut engine = Engine::prepare(&load).map_err(|error| Failure::run(&error))?;
+    let mut engine = Engine::prepare(&load).map_err(Failure::of_engine)?;
     let filled = engine.run_phase(&load, LedgerOptions::default(), Box::new(Sinks(Vec::new())));
     let ran = filled.and_then(|_| engine.run_share_group(&load, &plan));
     let is_interrupted = load.stop.requests() > 0;
@@ -21,10 +21,10 @@ pub(super) fn share(invocation: &Invocation) -> Result<Exit, Failure> {
         true => Ok(()),
         false => engine.delete_topics(&Load { stop: Stop::default(), ..load }),
     };
-    let ran = ran.map_err(|error| Failure::run(&error))?;
+    let ran = ran.map_err(Failure::of_engine)?;
     let (ledger, records) = (&ran.ledger, engine.target().end_offsets.iter().sum::<i64>().unsigned_abs());
     print(&summary(&plan, &ran, records, is_interrupted));
-    cleaned.map_err(|error| Failure::run(&error))?;
+    cleaned.map_err(Failure::of_engine)?;
     Ok(match ledger.duplicates + ledger.reordered + ledger.held_twice {
         0 if is_interrupted => Exit::Interrupted,
         0 if records == 0 => Exit::Failed,

@@ -1,7 +1,7 @@
 //! The top of the page of a run: the verdict with the gates, and the most important figures of a phase as cards.
 
 use super::outcome::{Exit, PhaseOutcome, RunOutcome};
-use super::summary::{is_churn, is_transacting};
+use super::summary::{acked_word, is_churn, is_transacting};
 use super::units::{format_bytes, format_count, format_ms};
 use crate::gate::{GateResult, escape};
 use ringlog_base::Order;
@@ -19,6 +19,9 @@ pub(super) fn verdict(outcome: &RunOutcome) -> String {
         }
         Exit::Failed if !outcome.judged_phases().all(PhaseOutcome::is_complete) => {
             ("bad", "not all that was due has finished")
+        }
+        Exit::Failed if outcome.verification.as_ref().is_some_and(|it| it.failed.is_some()) => {
+            ("bad", "the records couldn't be verified")
         }
         Exit::Failed => ("bad", "nothing was measured"),
         Exit::Interrupted => ("bad", "interrupted"),
@@ -72,11 +75,10 @@ pub(super) fn cards(phase: &PhaseOutcome) -> String {
     let per_second =
         |records: u64| format!("{}/s", format_count((records as f64 / phase.seconds.max(1e-9)) as u64));
     if phase.acked.records > 0 {
-        card(per_second(phase.acked.records), "records acknowledged");
-        card(
-            format!("{}/s", format_bytes(phase.acked.bytes as f64 / phase.seconds.max(1e-9))),
-            "acknowledged",
-        );
+        let records = phase.acked.records as f64 - phase.overdue_records;
+        let bytes = phase.acked.bytes as f64 * records / phase.acked.records as f64;
+        card(per_second(records as u64), &format!("records {}", acked_word(phase)));
+        card(format!("{}/s", format_bytes(bytes / phase.seconds.max(1e-9))), acked_word(phase));
     } else if phase.received.records > 0 {
         card(per_second(phase.received.records), "records received");
         card(

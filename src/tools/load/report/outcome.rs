@@ -10,6 +10,7 @@ use ringlog_generator::job::Phase;
 use ringlog_generator::machines::MachineRun;
 use ringlog_generator::measure::{Flow, GeneratorLoad, RunInterval, RunPart, saturation_reason};
 use ringlog_generator::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
+use ringlog_generator::shape::SizeDistribution;
 pub use ringlog_generator::verify::Verification;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -164,6 +165,10 @@ pub struct PhaseOutcome {
     pub rate: f64,
     /// Bytes of acknowledged values per second, or of received values if nothing is sent.
     pub bytes_per_second: f64,
+    /// Acknowledged records beyond those that were due in the measured time. They are left over from the warm-up, and don't
+    /// count in the rates.
+    #[serde(default)]
+    pub overdue_records: f64,
     /// Mean number of records per second that were due; `None` for a closed loop.
     pub target_rate: Option<f64>,
     pub sent: FlowOutcome,
@@ -342,6 +347,9 @@ impl PhaseOutcome {
         with_drain.merge(&totals.drained);
         let resources = sum_resources(run);
         let main = if load.produces() { counts.acked } else { counts.received };
+        let due = load.rate.count_max(run.warmup_seconds, run.warmup_seconds + seconds);
+        let overdue_records = if load.transact { 0.0 } else { (counts.acked.records as f64 - due).max(0.0) };
+        let in_time = 1.0 - overdue_records / main.records.max(1) as f64;
         let visits = match (load.churn, load.transact) {
             (true, _) => counts.churned,
             (_, true) => counts.committed + counts.aborted,
@@ -372,8 +380,9 @@ impl PhaseOutcome {
             warmup_seconds: run.warmup_seconds,
             steady: run.steady,
             seconds: totals.seconds,
-            rate: visits as f64 / seconds,
-            bytes_per_second: main.bytes as f64 / seconds,
+            rate: visits as f64 * in_time / seconds,
+            overdue_records,
+            bytes_per_second: main.bytes as f64 * in_time / seconds,
             target_rate: load.rate.mean(load.duration).filter(|_| load.produces()),
             sent: counts.sent.into(),
             acked: counts.acked.into(),
@@ -420,10 +429,15 @@ pub struct PhaseInput<'a> {
 
 fn shapes(phase: &Phase, run: &PhaseRun) -> Option<ShapesOutcome> {
     let sizes = Some(&run.shapes.sizes).filter(|sizes| !sizes.is_empty())?;
+    let exact = match phase.load.sizes {
+        SizeDistribution::Fixed(size) if sizes.equivalent(size as u64, sizes.max()) => Some(size as u64),
+        _ => None,
+    };
     Some(ShapesOutcome {
         mean_bytes: sizes.mean(),
-        value_bytes: [0.0, 0.5, 0.99, 1.0]
-            .map(|quantile| sizes.lowest_equivalent(sizes.value_at_quantile(quantile))),
+        value_bytes: [0.0, 0.5, 0.99, 1.0].map(|quantile| {
+            exact.unwrap_or_else(|| sizes.lowest_equivalent(sizes.value_at_quantile(quantile)))
+        }),
         distinct_keys: run.shapes.distinct_keys(),
         compression: phase.settings.value("compression").to_owned(),
     })

@@ -39,6 +39,15 @@ pub(super) fn is_churn(phase: &PhaseOutcome) -> bool {
     phase.churned > 0 || phase.rejoined > 0
 }
 
+/// With acks=0, nobody knows whether the broker has the records.
+pub(super) fn acked_word(phase: &PhaseOutcome) -> &'static str {
+    if phase.settings.get("acks").is_some_and(|acks| acks == "0") {
+        "sent, unconfirmed"
+    } else {
+        "acknowledged"
+    }
+}
+
 /// The histograms to show for a phase, with their descriptions.
 fn rows(phase: &PhaseOutcome) -> &'static [(&'static str, &'static str)] {
     if is_transacting(phase) {
@@ -136,12 +145,12 @@ pub(super) fn flow_facts(phase: &PhaseOutcome) -> Facts {
         let per_request = phase.acked.records as f64 / phase.acked.requests.max(1) as f64;
         let text = format!(
             "{} records/s{target}, {}/s, {} records in {} batches ({per_request:.1} each)",
-            format_count((phase.acked.records as f64 / seconds) as u64),
+            format_count(((phase.acked.records as f64 - phase.overdue_records) / seconds) as u64),
             format_bytes(phase.bytes_per_second),
             format_count(phase.acked.records),
             format_count(phase.acked.requests)
         );
-        fact("acknowledged", text);
+        fact(acked_word(phase), text);
     }
     if let Some(shapes) = &phase.shapes {
         fact("records", shapes_text(shapes, phase));
@@ -248,7 +257,7 @@ pub(super) fn failure_facts(phase: &PhaseOutcome) -> Facts {
     let counted = counts.into_iter().filter(|(_, number)| *number > 0);
     let counted = counted.map(|(what, number)| (what.to_owned(), format_count(number)));
     let missing = [
-        (phase.unfinished, "were due and never acknowledged"),
+        (phase.unfinished, "were due and got no answer, or an error"),
         (phase.unreceived, "never reached a consumer"),
     ];
     let missing = missing.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| {

@@ -540,6 +540,7 @@ impl LoadProducer {
                 .for_each(|end| ledger.acknowledge_offsets(part as u32, end - length..end, &batch.keys));
         }
         if let Some(end) = end.filter(|_| ctx.plan.awaits_receipts()) {
+            ctx.phase.note_acked(part, end);
             ctx.unreceived.borrow_mut().add(part, end, count, batch.first_due());
         }
         self.release(state, batch);
