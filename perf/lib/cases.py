@@ -268,8 +268,9 @@ def usual():
 
 # For each profile, the cases that show what it gains, and then what it costs.
 PROFILE_CASES = {"latency": ("unbatched-1", "e2e-1k", "light-cpu"),
-                 "throughput": ("produce-1k-16k", "produce-1k-128k", "unbatched-200"),
-                 "dev": ("start-1", "idle-500", "produce-1k-128k")}
+                 "throughput": ("steady-4k-p256", "disk-16k-p256"),
+                 "dev": ("start-1", "idle-500", "produce-1k-128k"),
+                 "test": ("start-1", "produce-1k-128k")}
 
 # Cases that show what encryption costs.
 TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fetch-cached", "fetch-tail")
