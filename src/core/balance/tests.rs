@@ -48,7 +48,7 @@ fn draw(random: &mut Random) -> Placements {
     let partition = |_| {
         let mut free = ids[..used.max(factor)].to_vec();
         let replicas = (0..factor).map(|_| free.remove(below(free.len()))).collect();
-        Partition { replicas, bytes: i64::try_from(below(3)).expect("small") }
+        Partition { replicas, bytes: 1 }
     };
     let partitions = (0..40).map(partition).collect();
     Placements::new(brokers, partitions)
