@@ -338,7 +338,7 @@ fn a_leaving_member_begins_one_epoch() {
 
 #[test]
 fn a_description_that_nobody_has_leaves_the_log() {
-    let mut bench = Bench::with_topics(&["t", "__t"]);
+    let mut bench = Bench::with_topics(&["t", "__consumer_offsets"]);
     let described = |regex: &str| ConsumerGroupHeartbeatRequest {
         subscribed_topic_names: None,
         subscribed_topic_regex: Some(regex.into()),
