@@ -268,7 +268,7 @@ def usual():
 
 # For each profile, the cases that show what it gains, and then what it costs.
 PROFILE_CASES = {"latency": ("unbatched-1", "e2e-1k", "light-cpu"),
-                 "throughput": ("steady-4k-p256", "disk-16k-p256"),
+                 "throughput": ("steady-4k-p256",),
                  "dev": ("start-1", "idle-500", "produce-1k-128k"),
                  "test": ("start-1", "produce-1k-128k")}
 
