@@ -4,6 +4,7 @@ import http.client
 import json
 import re
 import subprocess
+import time
 import urllib.parse
 from functools import partial
 
@@ -95,6 +96,8 @@ def overviews(bench: Bench, count: int) -> None:
     expect("topics", found, (count, count))
     found = bench.race("`group list`", "Python's client", lambda: pipe(bench.ringlog("group", "list")).count(prefix), lags)
     expect("groups", found, (count, count))
+    # Consoles share a response for 3 s, and that of the smaller input must not be timed.
+    time.sleep(3)
     for path, name in (("/metrics", "topic-"), ("/api/topics", "topic-"), ("/api/groups", prefix)):
         with bench.timed(f"`GET {path}`", BESIDE_NOTHING):
             page = get(bench, path)
