@@ -2,10 +2,12 @@
 //! the replication factor. The code depends on neither the metadata nor a protocol, so the active controller and the
 //! command-line tools both use it.
 
+mod evening;
 #[cfg(test)]
 mod tests;
 
-use ringlog_base::{Order, SortedMap, SortedSet};
+use evening::{Evening, Role};
+use ringlog_base::{SortedMap, SortedSet};
 use std::cmp::Reverse;
 
 /// A running broker.
@@ -20,6 +22,8 @@ pub struct Broker {
 /// A partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Partition {
+    /// A number that the partitions of one topic share.
+    pub topic: usize,
     /// Brokers that have a replica. The first is the preferred leader.
     pub replicas: Vec<i32>,
     /// Size of one replica; 0 if unknown.
@@ -47,7 +51,6 @@ pub struct Placements {
 }
 
 impl Placements {
-    /// Among partitions of equal size, those that come first in the list move first.
     #[must_use]
     pub fn new(brokers: Vec<Broker>, partitions: Vec<Partition>) -> Self {
         let loads = brokers.iter().map(|broker| (broker.id, Load::default())).collect();
@@ -67,7 +70,7 @@ impl Placements {
 
     /// Adds a partition to the loads of its brokers, or subtracts it if `is_added` is false.
     fn count(&mut self, index: usize, is_added: bool) {
-        let Partition { replicas, bytes } = &self.partitions[index];
+        let Partition { replicas, bytes, .. } = &self.partitions[index];
         for (position, broker) in replicas.iter().enumerate() {
             let load = self.loads.entry(*broker).or_default();
             let leads = usize::from(position == 0);
@@ -167,56 +170,15 @@ impl Placements {
         rack(broker).is_some_and(|own| others.into_iter().any(|(_, id)| rack(*id) == Some(own)))
     }
 
-    /// Evens out the numbers of replicas and preferred leaders across brokers, as far as possible. No replica moves
-    /// into a rack that has another replica of its partition. Returns at most `limit` changes.
+    /// Evens out the replicas and then the preferred leaders, as far as possible: those of each topic, their numbers, and
+    /// their bytes. No replica moves into a rack that has another replica of its partition. Returns at most `limit` changes.
     #[must_use]
     pub fn balance(mut self, limit: usize) -> Vec<Change> {
-        let before = self.partitions.clone();
-        let mut order: Vec<usize> = (0..before.len()).collect();
-        order.order_by_key(|index| before[*index].bytes);
-        let mut held: SortedMap<i32, Vec<usize>> = SortedMap::new();
-        for index in order {
-            before[index].replicas.iter().for_each(|id| held.entry(*id).or_default().push(index));
+        let (before, mut changed) = (self.partitions.clone(), SortedSet::new());
+        for role in [Role::Replica, Role::Leader] {
+            Evening::run(&mut self, role, &mut changed, limit);
         }
-        let mut changed = SortedSet::new();
-        // Each step reduces the imbalance, so the loop terminates.
-        while changed.len() < limit
-            && let Some((index, from, to)) = self.uneven_replica(&held)
-        {
-            let replicas = &self.partitions[index].replicas;
-            let moved = replicas.iter().map(|id| if *id == from { to } else { *id }).collect();
-            self.set_replicas(index, moved);
-            held.entry(to).or_default().push(index);
-            changed.insert(index);
-        }
-        self.even_leaders(limit, &mut changed);
         self.changes(&before)
-    }
-
-    /// The brokers that take part in balancing, ordered from fewest replicas to most.
-    fn balanced_brokers(&self) -> Vec<i32> {
-        let balanced = self.brokers.values().filter(|broker| broker.is_balanced);
-        let mut ids: Vec<i32> = balanced.map(|broker| broker.id).collect();
-        ids.order_by_key(|id| self.loads[id].replicas);
-        ids
-    }
-
-    /// Finds a replica that can move from a broker with many replicas to a broker with fewer. `held` lists the
-    /// partitions of each broker, and may include partitions that have already moved away.
-    fn uneven_replica(&self, held: &SortedMap<i32, Vec<usize>>) -> Option<(usize, i32, i32)> {
-        let brokers = self.balanced_brokers();
-        for from in brokers.iter().rev() {
-            for to in &brokers {
-                if self.loads[from].replicas < self.loads[to].replicas + 2 {
-                    break;
-                }
-                let fits = |index: &&usize| self.fits(**index, *from, *to);
-                if let Some(index) = held.get(from).and_then(|held| held.iter().find(fits)) {
-                    return Some((*index, *from, *to));
-                }
-            }
-        }
-        None
     }
 
     /// Whether a replica can move without joining another replica in the same rack.
@@ -228,36 +190,6 @@ impl Placements {
                 && !self.shares_rack(replicas, Some(position), from)
         };
         !replicas.contains(&to) && !is_worse()
-    }
-
-    /// Changes preferred leaders from brokers that lead more partitions to brokers that lead fewer.
-    fn even_leaders(&mut self, limit: usize, changed: &mut SortedSet<usize>) {
-        let mut goes_on = true;
-        while std::mem::take(&mut goes_on) {
-            for index in 0..self.partitions.len() {
-                if changed.len() >= limit && !changed.contains(&index) {
-                    continue;
-                }
-                if let Some(position) = self.better_leader(index) {
-                    let mut replicas = self.partitions[index].replicas.clone();
-                    replicas.swap(0, position);
-                    self.set_replicas(index, replicas);
-                    changed.insert(index);
-                    goes_on = true;
-                }
-            }
-        }
-    }
-
-    /// The position of a replica that would be a better preferred leader, because its broker leads fewer partitions.
-    fn better_leader(&self, index: usize) -> Option<usize> {
-        let replicas = &self.partitions[index].replicas;
-        let leads = |id: &i32| self.loads[id].leaders;
-        let is_balanced = |id: &i32| self.brokers.get(id).is_some_and(|broker| broker.is_balanced);
-        let first = replicas.first().filter(|id| is_balanced(id))?;
-        let candidates = replicas.iter().enumerate().filter(|(_, id)| is_balanced(id));
-        let (position, least) = candidates.min_by_key(|(_, id)| leads(id))?;
-        (leads(first) >= leads(least) + 2).then_some(position)
     }
 
     fn changes(self, before: &[Partition]) -> Vec<Change> {

@@ -9,7 +9,7 @@ use super::command::Reassignment;
 use super::entry::{PartitionEntry, Topic, without};
 use super::state::ClusterState;
 use ringlog_balance::{Broker, Change, Load, Partition, Placements};
-use ringlog_base::{NodeId, Order, PartitionIndex, SortedMap, TopicPartition};
+use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicPartition};
 use std::time::Duration;
 
 /// Maximum number of partitions that move at the same time.
@@ -165,7 +165,7 @@ impl Balancer {
 
     fn begin_step(&mut self, state: &ClusterState) -> Option<BalanceStep> {
         self.moving.clear();
-        let partitions = in_order(state);
+        let partitions = Vec::from_iter(state.partitions());
         let placements = placements(state, &partitions);
         let shares = Shares::of(state, placements.loads());
         (self.is_balancing, self.missing) = (self.is_balancing || shares.is_far_off(), shares.missing());
@@ -193,13 +193,6 @@ fn is_target(entry: &PartitionEntry, target: &[NodeId]) -> bool {
     without(&entry.replicas, &entry.removing) == target
 }
 
-/// All partitions, ordered by index and then by topic, so that a new broker gets partitions of every topic.
-fn in_order(state: &ClusterState) -> Vec<(&Topic, PartitionIndex, &PartitionEntry)> {
-    let mut partitions: Vec<_> = state.partitions().collect();
-    partitions.order_by_key(|(_, partition, _)| *partition);
-    partitions
-}
-
 fn placements(state: &ClusterState, partitions: &[(&Topic, PartitionIndex, &PartitionEntry)]) -> Placements {
     let active = state.brokers().filter(|(_, broker)| broker.is_active());
     let brokers = active.map(|(id, broker)| Broker {
@@ -207,11 +200,15 @@ fn placements(state: &ClusterState, partitions: &[(&Topic, PartitionIndex, &Part
         rack: broker.rack.as_deref().map(str::to_owned),
         is_balanced: !state.is_in_maintenance(id) && !state.are_all_dirs_cordoned(id),
     });
-    let partition = |(.., entry): &(&Topic, PartitionIndex, &PartitionEntry)| Partition {
-        replicas: entry.replicas.iter().map(|id| id.0).collect(),
-        bytes: 0,
-    };
-    Placements::new(brokers.collect(), partitions.iter().map(partition).collect())
+    let topics = partitions.chunk_by(|one, next| one.0.id == next.0.id).enumerate();
+    let partitions = topics.flat_map(|(topic, partitions)| {
+        partitions.iter().map(move |(.., entry)| Partition {
+            topic,
+            replicas: entry.replicas.iter().map(|id| id.0).collect(),
+            bytes: 0,
+        })
+    });
+    Placements::new(brokers.collect(), partitions.collect())
 }
 
 /// Each broker's actual and fair share. Brokers in maintenance don't count.

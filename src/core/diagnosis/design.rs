@@ -155,8 +155,13 @@ fn loads(facts: &Facts) -> [SortedMap<i32, Load>; 2] {
         balance::Broker { id, rack, is_balanced: racks.contains_key(&id) }
     };
     let brokers: Vec<_> = facts.layout.brokers.iter().map(|it| broker(it.id)).collect();
-    let partitions =
-        facts.partitions().map(|(_, it)| balance::Partition { replicas: it.replicas.clone(), bytes: 0 });
+    let partitions = facts.layout.topics.iter().enumerate().flat_map(|(topic, it)| {
+        it.partitions.iter().map(move |it| balance::Partition {
+            topic,
+            replicas: it.replicas.clone(),
+            bytes: 0,
+        })
+    });
     let mut partitions: Vec<_> = partitions.collect();
     let now = Placements::new(brokers.clone(), partitions.clone());
     let before = now.loads().clone();

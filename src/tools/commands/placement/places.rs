@@ -65,12 +65,16 @@ impl Places {
         let brokers = answer.brokers.iter().map(|it| broker(it.node_id, it.rack.as_deref())).collect();
         let (mut names, mut partitions, mut in_sync) = (Vec::new(), Vec::new(), Vec::new());
         let mut offline = SortedSet::new();
-        for topic in &answer.topics {
+        for (nth, topic) in answer.topics.iter().enumerate() {
             let Some(name) = topic.name.as_deref() else { continue };
             for partition in &topic.partitions {
                 let place = (name.to_owned(), partition.partition_index);
                 let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.after).clone();
-                partitions.push(Partition { replicas, bytes: sizes.of_partition(&place).unwrap_or(0) });
+                partitions.push(Partition {
+                    topic: nth,
+                    replicas,
+                    bytes: sizes.of_partition(&place).unwrap_or(0),
+                });
                 offline.extend((partition.leader_id < 0).then_some(names.len()));
                 names.push(place);
                 in_sync.push(partition.isr_nodes.clone());
