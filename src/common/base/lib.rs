@@ -11,6 +11,7 @@ pub mod escape;
 pub mod expiry;
 mod human_duration;
 pub mod ids;
+mod internal_topics;
 mod java_hash;
 pub mod job;
 mod join;
@@ -43,6 +44,7 @@ pub use ids::{
     BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, PartitionIndex, ProducerEpoch, ProducerId,
     ShardId, TopicId, TopicPartition,
 };
+pub use internal_topics::is_internal_topic;
 pub use java_hash::partition_for;
 pub use join::join_all;
 pub use lease::Lease;

@@ -49,12 +49,13 @@ pub use mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorScope, MirrorSource, MirroredPartition,
     MirroredTopic, Phase, SourceLogin, SourceTopic, is_followed_setting,
 };
-pub use names::{check_topic_name, is_internal_topic};
+pub use names::check_topic_name;
 pub use node_info::NodeInfo;
 pub use omission::{OMISSIONS_MAX, Omission, OmissionCause, OmittedSubject};
 pub use placement::{assignment_error, owner_shard};
 pub use record::MetadataRecord;
 pub use reversal::{Cut, PartitionToReverse, Reversal, ReversedPartition, TopicToReverse};
+pub use ringlog_base::is_internal_topic;
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions, StuckFetch, Symptoms};
 pub use slack::Slack;
 pub use state::{ClusterState, DeclaredUsers};

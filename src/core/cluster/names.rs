@@ -30,12 +30,6 @@ fn violated_rule(name: &str) -> Option<String> {
     None
 }
 
-/// Whether the broker maintains the topic itself. Clients can't write to it.
-#[must_use]
-pub fn is_internal_topic(name: &str) -> bool {
-    matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
-}
-
 /// The key by which topic names collide. Names that differ only in '.' and '_' would share a metric name, so the later
 /// name is rejected. `None` for a name without these characters, which can't collide.
 #[must_use]

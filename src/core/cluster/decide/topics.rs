@@ -3,7 +3,8 @@
 use super::{Decided, refuse};
 use crate::command::{CommandError, CommandOutcome, NewTopic};
 use crate::entry::{PartitionEntry, Topic};
-use crate::names::{check_topic_name, collision_key, is_internal_topic};
+use crate::is_internal_topic;
+use crate::names::{check_topic_name, collision_key};
 use crate::placement::{assignment_error, place_replicas};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;

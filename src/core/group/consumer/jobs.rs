@@ -13,9 +13,6 @@ use ringlog_wire::Str;
 use std::ops::Bound;
 use std::rc::Rc;
 
-/// The prefix of Kafka's internal topics. Regular expressions never match them.
-const INTERNAL: &str = "__";
-
 /// Finds the topics that match each regular expression of a group.
 #[derive(Debug)]
 pub(crate) struct Matching {
@@ -51,7 +48,7 @@ impl Matching {
             }
             Some((pattern, last)) => match self.topics.next_name(last.clone()) {
                 Some(name) => {
-                    if !name.starts_with(INTERNAL) && pattern.matches(name) {
+                    if !ringlog_base::is_internal_topic(name) && pattern.matches(name) {
                         self.found.insert(name.clone());
                     }
                     *last = Bound::Excluded(name.clone());

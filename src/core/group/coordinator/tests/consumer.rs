@@ -353,6 +353,17 @@ fn a_description_that_nobody_has_leaves_the_log() {
 }
 
 #[test]
+fn a_pattern_matches_a_users_topic_that_begins_with_underscores() {
+    let mut bench = Bench::with_topics(&["__debezium-heartbeat.shop"]);
+    let request = ConsumerGroupHeartbeatRequest {
+        subscribed_topic_names: None,
+        subscribed_topic_regex: Some(".*shop".into()),
+        ..first("a")
+    };
+    assert!(!share(&bench.heartbeat_after_job(request)).expect("a share").is_empty());
+}
+
+#[test]
 fn heartbeats_that_say_nothing_write_nothing() {
     let mut bench = Bench::with_topics(&["t"]);
     let all = share(&bench.consumer_heartbeat(first("a"))).expect("a share");
