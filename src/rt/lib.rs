@@ -86,7 +86,7 @@ pub use output::{output_is_closed, print_line};
 pub use patience::finish_within;
 pub use private_file::{
     check_private, create_folder, read_password, read_private_file, read_text, restrict_new_files,
-    write_private_file,
+    take_public_secrets, write_private_file,
 };
 pub use ring_access::{RingRefusal, check_ring_access};
 pub use run::run;

@@ -6,9 +6,19 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A longer file is probably the wrong file.
 const PASSWORD_FILE_BYTES_MAX: u64 = 4096;
+
+static TAKES_PUBLIC_SECRETS: AtomicBool = AtomicBool::new(false);
+
+/// Lets this process use secrets that others can read, with a warning. The key stores of tests come from git, which gives
+/// every file that mode.
+pub fn take_public_secrets() {
+    TAKES_PUBLIC_SECRETS.store(true, Ordering::Relaxed);
+}
 
 /// Whether only a file's owner has access to it. A file owned by root may also be group-readable, because a non-root
 /// broker couldn't read it otherwise. Kubernetes provides secrets in this way.
@@ -31,6 +41,13 @@ fn refuse_public(path: &Path, metadata: &Metadata) -> Result<(), String> {
         return Ok(());
     }
     let path = path.display();
+    if TAKES_PUBLIC_SECRETS.load(Ordering::Relaxed) {
+        static WARNING: Once = Once::new();
+        WARNING.call_once(
+            || tracing::warn!(%path, "other users can read a secret, which only the image for tests allows"),
+        );
+        return Ok(());
+    }
     // Kubernetes mounts a secret read-only, with root as its owner.
     let (mode, in_pod) = match metadata.uid() {
         0 => (640, "; in Kubernetes, give the volume `defaultMode: 0440` and the pod an `fsGroup`"),

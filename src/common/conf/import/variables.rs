@@ -230,6 +230,10 @@ impl<'a> Import<'a> {
                 .get_mut()
                 .push(format!("{guard}: Java classes can't be loaded; remove the variable, and use ACLs"));
         }
+        if self.peek("cluster.id").is_some_and(|id| !is_cluster_id(id)) {
+            self.take("cluster.id");
+            self.missing.push("cluster.id: an ID has 22 characters of URL-safe base64".to_owned());
+        }
         if self.settings.contains_key("coordinator.voters") {
             self.member_of_cluster()
         } else {
@@ -265,15 +269,17 @@ impl<'a> Import<'a> {
             );
         }
         let has_replicas = |name: &&str| self.peek(name).is_some_and(|it| it != "1");
-        if self.peek("zookeeper.connect").is_some()
-            && ["offsets.topic.replication.factor", "default.replication.factor"].iter().any(has_replicas)
-        {
-            let why = "Ringlog has no ZooKeeper; for several brokers, set KAFKA_CONTROLLER_QUORUM_VOTERS and a controller listener";
+        // Brokers of one ZooKeeper don't name each other. Lone and first ones have IDs such as 0, 1, 101 and 1001.
+        let is_further =
+            self.peek("broker.id").and_then(|id| id.parse::<i32>().ok()).is_some_and(|id| id % 100 > 1);
+        let factors = [
+            "offsets.topic.replication.factor",
+            "default.replication.factor",
+            "transaction.state.log.replication.factor",
+        ];
+        if self.peek("zookeeper.connect").is_some() && (is_further || factors.iter().any(has_replicas)) {
+            let why = "Ringlog has no ZooKeeper; for several brokers, set KAFKA_CONTROLLER_QUORUM_VOTERS and a controller listener, and for one, remove this variable";
             self.refuse("zookeeper.connect", why);
-        }
-        if self.peek("cluster.id").is_some_and(|id| !is_cluster_id(id)) {
-            self.take("cluster.id");
-            self.missing.push("cluster.id: an ID has 22 characters of URL-safe base64".to_owned());
         }
         let has_tls = self.has_listener(SecurityProtocol::has_tls);
         // The address at which a client arrives serves it better than the container's name.
@@ -436,6 +442,19 @@ mod tests {
         let ignored =
             ["KAFKA_HEAP_OPTS", "KAFKA_NUM_IO_THREADS", "KAFKA_NUM_PARTITION:", "variable CLUSTER_ID"];
         assert!(ignored.iter().all(|it| hints.contains(it)) && conf.layers.hints().len() == 3, "{hints}");
+    }
+
+    #[test]
+    fn a_further_broker_of_a_zookeeper_refuses_to_be_a_cluster_of_its_own() {
+        let start =
+            |id: u16| conf(&[&format!("KAFKA_ZOOKEEPER_CONNECT=zk:2181 KAFKA_BROKER_ID={id}")]).is_ok();
+        assert_eq!([1, 1001, 2, 102].map(start), [true, true, false, false]);
+    }
+
+    #[test]
+    fn the_nodes_of_a_cluster_start_with_any_text_as_its_id() {
+        let voters = "KAFKA_CONTROLLER_QUORUM_VOTERS=1@kafka:9093,2@other:9093 CLUSTER_ID=our-cluster";
+        assert_eq!(conf(&[SINGLE, voters]).unwrap().layers.value("cluster.id").0, DEFAULT_CLUSTER_ID);
     }
 
     #[test]
