@@ -6,7 +6,8 @@ use std::path::Path;
 /// This file exists if the machine has IPv6.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
-/// Resolves HOST:PORT to a socket address. An empty host means all addresses of this machine.
+/// Resolves HOST:PORT to a socket address. An empty host means all addresses of this machine. Of a name's addresses, one of
+/// IPv4 is preferred: Java's clients try no other, while the other clients try all.
 ///
 /// # Errors
 /// A message for the operator, which names the setting `key`.
@@ -15,8 +16,8 @@ pub fn listen_address(key: &str, address: &str) -> Result<SocketAddr, String> {
     let any = if Path::new(IPV6_ADDRESSES).exists() { "[::]" } else { "0.0.0.0" };
     let any = address.strip_prefix(':').map(|port| format!("{any}:{port}"));
     let address = any.as_deref().unwrap_or(address);
-    let mut found = address.to_socket_addrs().map_err(|error| {
+    let found = address.to_socket_addrs().map_err(|error| {
         format!("{key} = {address}: {error}; name an address of this machine, or 0.0.0.0 for all")
     })?;
-    found.next().ok_or_else(|| format!("{key} = {address}: no such address"))
+    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("{key} = {address}: no such address"))
 }
