@@ -49,6 +49,8 @@ struct Producer {
     open: Option<Offset>,
     /// The offset of the producer's last marker.
     marker: Option<Offset>,
+    /// The offset of its last commit marker, for the lag of groups. It isn't stored.
+    commit_marker: Option<Offset>,
     /// The epoch of the transaction coordinator that wrote the last marker; -1 without a marker.
     coordinator_epoch: i32,
     /// The producer's batches below this offset are saved in an undo record. The offset isn't stored; after a restart a
@@ -72,6 +74,7 @@ impl Producer {
             last_write_ms,
             open: None,
             marker: None,
+            commit_marker: None,
             coordinator_epoch: -1,
             saved_below: 0,
         }
@@ -312,6 +315,7 @@ impl ProducerStates {
         producer.advance_epoch(meta.producer_epoch);
         producer.last_write_ms = now_ms;
         producer.marker = Some(offset);
+        producer.commit_marker = marker.committed.then_some(offset).or(producer.commit_marker);
         producer.coordinator_epoch = marker.coordinator_epoch;
         if let Some(first) = producer.open.take() {
             self.transactions.end(id, first, offset, marker.committed);
@@ -391,7 +395,7 @@ impl ProducerStates {
         const STEPS_MAX: usize = 1000;
         let mut at = from;
         if at < upto {
-            let markers = self.producers.values().filter_map(|producer| producer.marker);
+            let markers = self.producers.values().flat_map(|it| [it.marker, it.commit_marker]).flatten();
             let markers: SortedSet<Offset> = markers.filter(|marker| (from..upto).contains(marker)).collect();
             for _ in 0..STEPS_MAX {
                 let aborted = self.transactions.aborted(at, at + 1).next().map(|it| it.last_offset);

@@ -275,6 +275,7 @@ fn group_lag(lag: &GroupLag) -> Value {
     let records = lag.records();
     json!({
         "records": records.lower_bound(), "at_least": records.exact().is_none(), "ms": lag.waited_ms(),
+        "ms_at_least": records.exact().is_none() || lag.known.iter().any(|it| it.behind.is_at_least),
         "partitions": topics.len(), "unknown": lag.unknown.len(), "topics": SortedSet::from_iter(topics),
         "keeps_up": lag.keeps_up(),
     })
@@ -282,7 +283,7 @@ fn group_lag(lag: &GroupLag) -> Value {
 
 fn partition_lag(lag: &PartitionLag) -> Value {
     json!({
-        "topic": lag.topic, "partition": lag.partition, "committed": lag.committed, "end": lag.behind.end,
+        "topic": lag.topic, "partition": lag.partition, "committed": Some(lag.committed).filter(|it| *it >= 0), "end": lag.behind.end,
         "records": lag.records(), "ms": lag.behind.waited_ms, "at_least": lag.behind.is_at_least,
         "read_rate": lag.read_rate, "write_rate": lag.behind.rate, "drain_seconds": lag.drain_seconds(),
         "reader": lag.reader, "keeps_up": lag.keeps_up(),

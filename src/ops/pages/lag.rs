@@ -50,7 +50,7 @@ impl PartitionLag {
     }
 
     pub(crate) fn records(&self) -> Offset {
-        (self.behind.end - self.committed).max(0)
+        (self.behind.end - self.behind.first.unwrap_or(self.committed.max(0))).max(0)
     }
 
     /// Whether the lag is only what the group has read since its last commit.
@@ -131,7 +131,9 @@ impl GroupLag {
             None => self.unknown.push((commit.clone(), Gap::NoAnswer)),
             Some(behind) if commit.offset >= 0 => self.known.push(PartitionLag::new(commit, behind)),
             // Even a reader at the start of the log has no record to read.
-            Some(ConsumerLag { waited_ms: 0, is_at_least: false, .. }) => {}
+            Some(behind) if behind.first.is_some_and(|first| first >= behind.end) => {}
+            // Nobody has begun, so all records wait.
+            Some(behind) if commit.reader.is_empty() => self.known.push(PartitionLag::new(commit, behind)),
             Some(_) => self.unknown.push((commit.clone(), Gap::NoCommit)),
         }
     }
@@ -321,7 +323,7 @@ fn table(list: &[PartitionLag]) -> String {
         "topic", "partition", "committed", "end", "lag", "lag s", "read/s", "written/s", "drained in"
     );
     for lag in list {
-        let ConsumerLag { end, waited_ms, is_at_least, rate } = lag.behind;
+        let ConsumerLag { end, waited_ms, is_at_least, rate, .. } = lag.behind;
         let waited = format!("{}{}", if is_at_least { ">=" } else { "" }, tenths(waited_ms));
         let drained =
             lag.drain_seconds().map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s"));
@@ -330,7 +332,7 @@ fn table(list: &[PartitionLag]) -> String {
             "{:<width$} {:>9} {:>12} {end:>12} {:>10} {waited:>10} {:>10.1} {rate:>10.1} {drained:>10}  {}",
             printable(&lag.topic),
             lag.partition,
-            lag.committed,
+            if lag.committed < 0 { "-".to_owned() } else { lag.committed.to_string() },
             lag.records(),
             lag.read_rate,
             printable(&lag.reader)
@@ -382,7 +384,7 @@ mod tests {
     use crate::testing::FakeNode;
 
     fn lag(end: Offset) -> ConsumerLag {
-        ConsumerLag { end, waited_ms: 72_345, is_at_least: false, rate: 20.0 }
+        ConsumerLag { end, waited_ms: 72_345, is_at_least: false, rate: 20.0, first: None }
     }
 
     /// A fake broker that follows partition 0. A second broker leads partitions 0 and 1, and coordinates a group with
@@ -454,7 +456,7 @@ mod tests {
             reader: "m".into(),
         };
         let behind = |it: &ReadPosition| match it.partition {
-            2 => Some(ConsumerLag { waited_ms: 0, ..lag(10) }),
+            2 => Some(ConsumerLag { waited_ms: 0, first: Some(10), ..lag(10) }),
             3 => None,
             _ => Some(lag(10)),
         };

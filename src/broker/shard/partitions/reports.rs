@@ -6,6 +6,7 @@ use ringlog_group::lag::WaitingSince;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::LogPosition;
 use ringlog_peer::query::{ConsumerLag, PartitionUse};
+use ringlog_replica::ReplicaLog;
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::LogState;
@@ -74,13 +75,9 @@ pub fn log_position(replicas: &Replicas, key: TopicPartition, committed: Offset)
     let table = replicas.all();
     let replica = table.get(&key).map(|it| it.replica()).filter(|it| it.is_serving())?;
     let stable = replica.log().last_stable_offset();
-    // A consumer that commits only what it has processed stays in front of markers and aborted records.
-    let unread = if committed <= stable {
-        let next = replica.log().producers().skip_aborted(committed.max(replica.log().earliest()), stable);
-        if next < stable { next } else { replica.log().high_watermark() }
-    } else {
-        committed
-    };
+    // A group that waits at an open transaction isn't to blame for the rest.
+    let is_held = committed <= stable && first_waiting(replica.log(), committed) == stable;
+    let unread = if is_held { replica.log().high_watermark() } else { committed };
     let ConsumerLag { end, waited_ms, rate: write_rate, .. } = consumer_lag(replicas, key, unread)?;
     Some(LogPosition { start: replica.log().earliest(), stable, end, waited_ms, write_rate })
 }
@@ -91,12 +88,18 @@ pub fn consumer_lag(replicas: &Replicas, key: TopicPartition, committed: Offset)
     let table = replicas.all();
     let partition = table.get(&key).filter(|it| it.replica().is_serving())?;
     let end = partition.replica().log().high_watermark();
-    // Deleted records can't be read any more, so they don't count.
-    let oldest = committed.max(partition.replica().log().earliest());
-    let since = partition.waiting_since(oldest, now_ms);
+    let first = first_waiting(partition.replica().log(), committed);
+    let since = partition.waiting_since(first, now_ms);
     let WaitingSince { ms, is_at_least } = since.unwrap_or(WaitingSince { ms: now_ms, is_at_least: false });
     let rate = partition.write_rate(now_ms);
-    Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate })
+    Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate, first: Some(first) })
+}
+
+/// The first offset that waits for a reader. Deleted records can't be read any more, and a consumer that commits only what
+/// it has processed stays in front of markers and aborted records.
+fn first_waiting(log: &ReplicaLog, committed: Offset) -> Offset {
+    let (from, stable) = (committed.max(log.earliest()), log.last_stable_offset());
+    if from < stable { log.producers().skip_aborted(from, stable) } else { from }
 }
 
 pub fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {

@@ -201,17 +201,18 @@ impl GroupCoordinator {
             };
             // Only a group without members may be deleted.
             let has_members = self.groups.get(id).is_some_and(|group| group.check_delete().is_err());
-            let uncommitted = self.uncommitted(id, &owners).map(|it| ReadProgress {
-                group: id.to_string(),
-                topic: it.topic.to_string(),
-                partition: it.partition,
-                committed: it.offset,
-                reader: it.reader.to_string(),
-                has_members,
-                settled_ms,
-                standing_ms: settled_ms,
-                ..ReadProgress::default()
-            });
+            let uncommitted =
+                self.uncommitted(id, &owners).filter(|it| !it.reader.is_empty()).map(|it| ReadProgress {
+                    group: id.to_string(),
+                    topic: it.topic.to_string(),
+                    partition: it.partition,
+                    committed: it.offset,
+                    reader: it.reader.to_string(),
+                    has_members,
+                    settled_ms,
+                    standing_ms: settled_ms,
+                    ..ReadProgress::default()
+                });
             fill(list, uncommitted, skip, most);
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);

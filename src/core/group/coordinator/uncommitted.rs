@@ -1,9 +1,9 @@
-//! The partitions that a group reads without a committed offset. A lag that left them out would look better than it is.
+//! The partitions of a group's topics without a committed offset. A lag that left them out would look better than it is.
 
 use super::groups::Group;
 use super::{CommittedOffset, GroupCoordinator};
 use crate::rebalance_history::PartitionOwners;
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedSet};
 use ringlog_wire::Str;
 
 impl CommittedOffset {
@@ -14,21 +14,27 @@ impl CommittedOffset {
 }
 
 impl GroupCoordinator {
-    /// The partitions of `owners` without a committed offset.
+    /// The partitions without a committed offset, in the topics in which the group has an offset or an owner.
     pub(super) fn uncommitted(
         &self,
         group: &Str,
         owners: &PartitionOwners,
     ) -> impl Iterator<Item = CommittedOffset> {
-        let lacking =
-            owners.iter().filter(move |((topic, index), _)| self.offsets.get(group, topic, *index).is_none());
-        lacking.map(move |((topic, partition), reader)| CommittedOffset {
-            group: group.clone(),
-            topic: topic.clone(),
-            partition: *partition,
-            offset: CommittedOffset::NONE,
-            rate: 0.0,
-            reader: reader.clone(),
+        let committed = self.offsets.topics(group).map(|(topic, _)| topic);
+        let topics: SortedSet<Str> = committed.chain(owners.keys().map(|(topic, _)| topic.clone())).collect();
+        let all = topics.into_iter().flat_map(|topic| {
+            (0..self.topics.get(&topic).map_or(0, |(_, count)| *count))
+                .map(move |index| (topic.clone(), index))
+        });
+        all.filter(move |(topic, index)| self.offsets.get(group, topic, *index).is_none()).map(move |place| {
+            CommittedOffset {
+                group: group.clone(),
+                reader: owners.get(&place).cloned().unwrap_or_default(),
+                topic: place.0,
+                partition: place.1,
+                offset: CommittedOffset::NONE,
+                rate: 0.0,
+            }
         })
     }
 

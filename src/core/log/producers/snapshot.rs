@@ -44,9 +44,17 @@ impl ProducerStates {
         let mut settled = ProducerStates::default();
         for (id, it) in known.into_iter().take(most) {
             let batches = it.batches.iter().filter(|batch| batch.base_offset < offset).copied().collect();
-            settled
-                .producers
-                .insert(*id, Producer { batches, open: None, marker: marker(it), saved_below: 0, ..*it });
+            settled.producers.insert(
+                *id,
+                Producer {
+                    batches,
+                    open: None,
+                    marker: marker(it),
+                    commit_marker: None,
+                    saved_below: 0,
+                    ..*it
+                },
+            );
         }
         settled
     }

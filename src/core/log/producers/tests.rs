@@ -227,8 +227,10 @@ fn markers_and_aborted_transactions_are_skipped() {
     transaction(2, 5, 11, true);
     transaction(3, 12, 20, false);
     transaction(3, 21, 30, false);
+    transaction(4, 32, 34, true);
+    transaction(4, 35, 39, false);
     assert_eq!([9, 10, 15, 31].map(|from| states.skip_aborted(from, 40)), [9, 31, 31, 31]);
-    assert_eq!(states.skip_aborted(10, 21), 21);
+    assert_eq!((states.skip_aborted(10, 21), states.skip_aborted(34, 40)), (21, 40));
 }
 
 #[test]

@@ -343,7 +343,7 @@ structs! {
     PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     CommittedOffset { group, topic, partition, offset, rate, reader }
     ReadPosition { topic, partition, offset }
-    ConsumerLag { end, waited_ms, is_at_least, rate }
+    ConsumerLag { end, waited_ms, is_at_least, rate; first }
     Rebalance {
         epoch, began_ms, duration_ms, causes, causes_total, moves, moves_total, paused_total, pause_ms_max
     }

@@ -218,4 +218,6 @@ pub struct ConsumerLag {
     pub is_at_least: bool,
     /// The partition's write rate, in records per second.
     pub rate: f64,
+    /// The first offset that waits, after the deleted records, markers and aborted records in front. Older builds don't tell.
+    pub first: Option<Offset>,
 }

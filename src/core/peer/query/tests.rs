@@ -147,7 +147,10 @@ fn answers() -> Vec<Answer> {
             rate: 0.5,
             reader: "m-1".into(),
         }]),
-        Answer::Lag(vec![(7, ConsumerLag { end: 1500, waited_ms: 12, is_at_least: true, rate: 20.0 })]),
+        Answer::Lag(vec![(
+            7,
+            ConsumerLag { end: 1500, waited_ms: 12, is_at_least: true, rate: 20.0, first: None },
+        )]),
     ]
 }
 
