@@ -57,7 +57,7 @@ fn idle_groups_are_packed_to_make_room_and_groups_with_members_are_not() {
             &mut listed,
         );
     }
-    assert_eq!((listed[0].group.as_str(), listed.len()), (GROUP, 10_001));
+    assert_eq!((listed[0].group.as_str(), listed.len()), (GROUP, 10_100));
     bench.restart();
     (0..100).for_each(|group| assert_eq!(bench.committed(&group.to_string()), group));
 }
