@@ -81,6 +81,40 @@ fn sorted(text: &str) -> Vec<&str> {
 }
 
 #[test]
+fn records_are_found_by_their_exact_key_and_header() {
+    let cluster = Cluster::start("commands-filters");
+    cluster.expect("topic create gps", "");
+    cluster.expect("produce gps --separator : -H zone=a", "truck-70:1\ntruck-7:2\n");
+    cluster.expect("produce gps --separator : -H zone=ab", "truck-7:3\n");
+    let found = ["--key truck-7", "--key truck-7 -n 1", "-H zone=a", "--key truck-7 -H zone=ab"];
+    assert_eq!(
+        found.map(|it| cluster.expect(&format!("consume gps -e {it}"), "")),
+        ["2\n3\n", "2\n", "1\n2\n", "3\n"]
+    );
+    assert_eq!(cluster.expect("consume gps --from earliest --stop-when-idle 2s", ""), "1\n2\n3\n");
+}
+
+#[test]
+fn the_lag_has_all_partitions_of_a_groups_topics_and_no_deleted_records() {
+    let cluster = Cluster::start("commands-whole-lag");
+    cluster.expect("topic create t", "");
+    cluster.expect("produce t", "1\n2\n3\n4\n");
+    cluster.expect("group reset g --topic t --to earliest", "");
+    cluster.expect("topic delete-records t --before 3", "");
+    assert!(
+        cluster
+            .expect("topic alter t --partitions 2 --dry-run", "")
+            .contains("most keys get another partition")
+    );
+    cluster.expect("topic alter t --partitions 2", "");
+    cluster.expect("produce t -p 1", "1\n2\n");
+    assert_eq!(cluster.json("group lag g")["lag"], 3);
+    assert_eq!(cluster.json("group list")["groups"][0]["lag"], 3);
+    let page = cluster.expect(&format!("group lag g --admin {}", cluster.broker.admin_address()), "");
+    assert!(page.contains("3 records behind"), "{page}");
+}
+
+#[test]
 fn topics_are_created_changed_and_deleted() {
     let cluster = Cluster::start("commands-topics");
     assert_eq!(cluster.expect("topic list", ""), "no topics\n");

@@ -12,6 +12,7 @@ mod commands;
 mod compaction;
 mod console;
 mod copies;
+mod declared;
 mod disks;
 mod for_tests;
 mod large_requests;

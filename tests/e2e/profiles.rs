@@ -64,14 +64,20 @@ fn balanced_is_what_holds_without_a_profile() {
 #[test]
 fn the_sample_cluster_is_one() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/cluster");
-    let conf = |node: i32| {
-        let name = format!("node-{node}.toml");
+    let conf = |node: &str| {
+        let name = format!("{node}.toml");
         let text = std::fs::read_to_string(folder.join(&name)).expect("a text");
         let mut layers = ConfigLayers::default();
         layers.add_toml(&text, &ValueSource::File(name));
         BrokerConf::check(layers, RAM_BYTES).unwrap_or_else(|problems| panic!("node {node}: {problems:?}"))
     };
-    let nodes: Vec<BrokerConf> = (1..=3).map(conf).collect();
+    let [broker, coordinator] = ["n-minus-one-broker", "n-minus-one-coordinator"].map(conf);
+    assert_eq!(
+        (&broker.cluster_id, &broker.cluster.voters),
+        (&coordinator.cluster_id, &coordinator.cluster.voters)
+    );
+    assert!(conf("secured").net.listeners.iter().all(|it| it.authenticates()));
+    let nodes = ["node-1", "node-2", "node-3"].map(conf);
     for (node, id) in nodes.iter().zip(1..) {
         assert_eq!(node.node_id, id);
         assert_eq!(

@@ -84,6 +84,14 @@ impl Acl {
     }
 }
 
+/// The code of an operation, a permission or a type. `word` is written as `Acl::words` or Kafka's tools write it.
+pub fn code_of<T>(word: &str, from_code: fn(i8) -> Option<T>, name: fn(T) -> &'static str) -> Option<i8> {
+    let letters = |text: &'_ str| text.replace(['-', '_'], "");
+    let word = letters(word);
+    (0..=i8::MAX)
+        .find(|code| from_code(*code).is_some_and(|it| letters(name(it)).eq_ignore_ascii_case(&word)))
+}
+
 /// The ACLs that have exactly this pattern or, with `None`, all ACLs.
 pub fn list(pattern: Option<&Pattern>) -> Operation<Vec<Acl>> {
     let request = DescribeAclsRequest {

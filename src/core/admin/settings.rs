@@ -59,6 +59,16 @@ impl Resource {
         DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys }
     }
 
+    fn altered(&self, changes: &Alterations<'_>) -> AlterConfigsResource {
+        let config = |&(name, value): &(&str, Option<&str>)| AlterableConfig {
+            name: name.into(),
+            config_operation: if value.is_some() { SET } else { DELETE },
+            value: value.map(Into::into),
+        };
+        let ((resource_type, name), configs) = (self.key(), changes.iter().map(config).collect());
+        AlterConfigsResource { resource_type, resource_name: name.into(), configs }
+    }
+
     /// The source of the values that are set at this resource. Values from a lower source take precedence.
     #[must_use]
     pub fn source(&self) -> i8 {
@@ -118,7 +128,7 @@ pub fn list_groups() -> Operation<Vec<Str>> {
     )
 }
 
-/// The name of a topic, and settings of it.
+/// The name of a topic or group, and settings of it.
 pub type TopicSettings = (String, Vec<Setting>);
 
 /// Some settings of each topic or, without `keys`, all, as the broker that is responsible for `view` sees them.
@@ -128,30 +138,61 @@ pub fn describe_topics(
     keys: &[&str],
     include_synonyms: bool,
 ) -> Operation<Vec<Outcome<TopicSettings>>> {
-    let keys = Some(keys).filter(|keys| !keys.is_empty());
-    let resources = topics.iter().map(|topic| Resource::Topic(topic.clone()).asked(keys)).collect();
+    let topics = Vec::from_iter(topics.iter().cloned().map(Resource::Topic));
+    describe_each(view.recipient(), &topics, Some(keys).filter(|keys| !keys.is_empty()), include_synonyms)
+}
+
+/// Some settings of several topics or groups or, without `keys`, all.
+pub fn describe_each(
+    to: Recipient,
+    resources: &[Resource],
+    keys: Option<&[&str]>,
+    include_synonyms: bool,
+) -> Operation<Vec<Outcome<TopicSettings>>> {
+    let resources = resources.iter().map(|it| it.asked(keys)).collect();
     let request = DescribeConfigsRequest { resources, include_synonyms, include_documentation: false };
-    Operation::new(api::DESCRIBE_CONFIGS, view.recipient(), request, |it: DescribeConfigsResponse, reply| {
+    Operation::new(api::DESCRIBE_CONFIGS, to, request, |it: DescribeConfigsResponse, reply| {
         let outcomes = it.results.into_iter().map(|it| {
-            reply.check(&format!("topic {}", it.resource_name), it.error_code, None)?;
+            reply.check(&subject(it.resource_type, &it.resource_name), it.error_code, None)?;
             Ok((it.resource_name.to_string(), it.configs))
         });
         Ok(outcomes.collect())
     })
 }
 
-/// Changes settings of a resource. A setting without a value returns to its default.
-pub fn alter(resource: &Resource, changes: &[(&str, Option<&str>)], validate_only: bool) -> Operation<()> {
-    let config = |&(name, value): &(&str, Option<&str>)| AlterableConfig {
-        name: name.into(),
-        config_operation: if value.is_some() { SET } else { DELETE },
-        value: value.map(Into::into),
-    };
-    let ((resource_type, name), configs) = (resource.key(), changes.iter().map(config).collect());
-    let resources = vec![AlterConfigsResource { resource_type, resource_name: name.into(), configs }];
-    let request = IncrementalAlterConfigsRequest { resources, validate_only };
+fn subject(resource_type: i8, name: &str) -> String {
+    format!("{} {name}", if resource_type == GROUP { "group" } else { "topic" })
+}
+
+/// Names of settings with their new values. A setting without a value returns to its default.
+pub type Alterations<'a> = [(&'a str, Option<&'a str>)];
+
+/// Changes settings of a resource.
+pub fn alter(resource: &Resource, changes: &Alterations<'_>, validate_only: bool) -> Operation<()> {
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource.altered(changes)], validate_only };
     let (api, subject) = (api::INCREMENTAL_ALTER_CONFIGS, resource.text());
     Operation::new(api, resource.recipient(), request, move |it: IncrementalAlterConfigsResponse, reply| {
         it.responses.iter().try_for_each(|it| reply.check(&subject, it.error_code, it.error_message.as_ref()))
+    })
+}
+
+/// Changes settings of several topics or groups.
+pub fn alter_each(
+    changes: &[(Resource, Box<Alterations<'_>>)],
+    validate_only: bool,
+) -> Operation<Vec<Outcome<()>>> {
+    let resources = changes.iter().map(|(resource, changes)| resource.altered(changes)).collect();
+    let (api, request) =
+        (api::INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest { resources, validate_only });
+    Operation::new(api, Recipient::AnyBroker, request, |it: IncrementalAlterConfigsResponse, reply| {
+        let outcomes = it.responses.iter().map(|it| {
+            reply.check(
+                &subject(it.resource_type, &it.resource_name),
+                it.error_code,
+                it.error_message.as_ref(),
+            )
+        });
+        Ok(outcomes.collect())
     })
 }

@@ -62,6 +62,21 @@ pub fn storage(name: Option<&str>) -> Operation<Storage> {
     })
 }
 
+/// What users are told if `is_stale`.
+pub const STALE: &str = "the broker reaches no active controller, so leaders and in-sync replicas may be out of date, \
+    and partitions whose brokers have failed take no records";
+
+/// Whether a broker's metadata may be stale. Only Ringlog tells.
+pub fn is_stale() -> Operation<bool> {
+    let request = DescribeTopicStorageRequest { name: Some("".into()) };
+    Operation::new(
+        api::DESCRIBE_TOPIC_STORAGE,
+        Recipient::AnyBroker,
+        request,
+        |it: DescribeTopicStorageResponse, _| Ok(it.is_stale),
+    )
+}
+
 /// The set of operations that the user may perform on each topic (KIP-430).
 pub fn authorized_operations() -> Operation<SortedMap<String, i32>> {
     let request =
@@ -109,6 +124,32 @@ pub fn create(topic: CreatableTopic, validate_only: bool, timeout_ms: i32) -> Op
             Ok((created.num_partitions, created.replication_factor))
         },
     )
+}
+
+/// Creates several topics.
+pub fn create_each(
+    topics: Vec<CreatableTopic>,
+    validate_only: bool,
+    timeout_ms: i32,
+) -> Operation<Vec<Outcome<()>>> {
+    let request = CreateTopicsRequest { topics, timeout_ms, validate_only };
+    Operation::new(api::CREATE_TOPICS, Recipient::Controller, request, |it: CreateTopicsResponse, reply| {
+        let topics = it.topics.iter();
+        Ok(topics
+            .map(|it| reply.check(&format!("topic {}", it.name), it.error_code, it.error_message.as_ref()))
+            .collect())
+    })
+}
+
+/// What further partitions do to a topic's keys.
+#[must_use]
+pub fn keys_move(is_compacted: bool) -> &'static str {
+    match is_compacted {
+        true => {
+            "most keys get another partition; compaction then keeps their old values, and tombstones miss them"
+        }
+        false => "most keys get another partition, so their new records may be read before their old ones",
+    }
 }
 
 /// Raises the number of a topic's partitions to `count`.

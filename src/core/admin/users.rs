@@ -1,8 +1,12 @@
 //! Lists and changes the SCRAM credentials of users (KIP-554).
 
 use super::{Operation, Recipient, api};
+use bytes::Bytes;
 use ringlog_base::SortedMap;
-use ringlog_security::sasl::ScramMechanism;
+use ringlog_security::sasl::{ITERATIONS_DEFAULT, ScramMechanism};
+use ringlog_wire::generated::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
 use ringlog_wire::generated::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
@@ -25,6 +29,28 @@ pub fn list() -> Operation<SortedMap<String, Vec<&'static str>>> {
         }
         Ok(users)
     })
+}
+
+/// The request that gives a user a password for one mechanism. `salt` must be random.
+#[must_use]
+pub fn setting(
+    name: &str,
+    mechanism: ScramMechanism,
+    password: &str,
+    salt: Bytes,
+) -> AlterUserScramCredentialsRequest {
+    let salted_password = mechanism.salt_password(password.as_bytes(), &salt, ITERATIONS_DEFAULT).into();
+    let (mechanism, iterations) = (mechanism.code(), ITERATIONS_DEFAULT.get().cast_signed());
+    let upsertions =
+        vec![ScramCredentialUpsertion { name: name.into(), mechanism, iterations, salt, salted_password }];
+    AlterUserScramCredentialsRequest { upsertions, ..Default::default() }
+}
+
+/// The request that removes a user's credential for one mechanism.
+#[must_use]
+pub fn removal(name: &str, mechanism: ScramMechanism) -> AlterUserScramCredentialsRequest {
+    let deletions = vec![ScramCredentialDeletion { name: name.into(), mechanism: mechanism.code() }];
+    AlterUserScramCredentialsRequest { deletions, ..Default::default() }
 }
 
 /// Sets or removes the credentials that the request names.

@@ -140,6 +140,8 @@ pub struct Context<'a> {
     pub node: &'a NodeInfo,
     /// The active controller, if this node knows it.
     pub active_controller: Option<NodeId>,
+    /// The broker has no contact with an active controller.
+    pub is_stale: bool,
     /// Wall-clock time in milliseconds since the Unix epoch.
     pub now_ms: i64,
     /// Returns the time elapsed since the stopwatch was first called in this step of the request.

@@ -507,6 +507,7 @@ impl Fixture {
             conf: &self.conf,
             node: &self.node,
             active_controller: Some(NodeId(1)),
+            is_stale: false,
             now_ms: NOW_MS,
             stopwatch: &|| Duration::ZERO,
             random: &random,

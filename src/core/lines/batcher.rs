@@ -24,8 +24,10 @@ pub enum LineFormat {
 /// What determines the partition of a record.
 #[derive(Clone, Copy, Debug)]
 pub enum Placement {
-    /// The key, as in Kafka's clients. The records of a round that have no key share a partition.
+    /// The key, as in Java's client. The records of a round that have no key share a partition.
     ByKey,
+    /// The key's CRC-32, as in librdkafka, for which an empty key is none.
+    ByKeyCrc,
     Fixed(usize),
     /// The field `partition` of its JSON.
     ByLine,
@@ -165,6 +167,11 @@ impl Round {
         let NewRecord { timestamp, key, value, headers, .. } = *record;
         let partition = match (conf.placement, record.partition) {
             (Placement::ByKey, _) => key.map_or(self.turn, |key| partition_of(key, conf.partitions)),
+            (Placement::ByKeyCrc, _) => key.filter(|key| !key.is_empty()).map_or(self.turn, |key| {
+                let mut crc = flate2::Crc::new();
+                crc.update(key);
+                crc.sum() as usize % conf.partitions
+            }),
             (Placement::Fixed(partition), _) => partition,
             (Placement::ByLine, None) => return Err("has no field \"partition\"".to_owned()),
             (Placement::ByLine, Some(named)) => {
@@ -220,6 +227,15 @@ mod tests {
         let mut plain = batcher(LineFormat::Text { separator: None, null: None }, Placement::Fixed(0));
         assert_eq!(plain.add(b"a::b\n\nlast\r", 0).unwrap(), 11);
         assert_eq!(round(&mut plain), ["0 - a::b", "0 - ", "0 - last\r"]);
+    }
+
+    #[test]
+    fn keys_can_be_placed_by_their_crc() {
+        let mut batcher =
+            batcher(LineFormat::Text { separator: Some(":".into()), null: None }, Placement::ByKeyCrc);
+        batcher.add(b"123456789:v\n", 0).unwrap();
+        // The check value of CRC-32.
+        assert_eq!(round(&mut batcher), [format!("{} 123456789 v", 0xCBF4_3926_u32 % 3)]);
     }
 
     #[test]

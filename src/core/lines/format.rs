@@ -1,6 +1,7 @@
 //! Records as text for people, or as JSON for programs.
 
 use super::{fetched, json_output};
+use crate::ExactFilter;
 use ringlog_admin::AbortedTransactions;
 use ringlog_base::escape::{printable, printable_lines};
 use ringlog_wire::batch::RecordView;
@@ -195,6 +196,7 @@ pub struct Printing<'a> {
     /// The topic and the partition.
     pub place: (&'a str, i32),
     pub offsets: Range<i64>,
+    pub filter: &'a ExactFilter,
     /// The number of records that may still be printed.
     pub left: &'a mut u64,
     /// `None` without a schema registry.
@@ -209,12 +211,15 @@ impl Printing<'_> {
     /// # Errors
     /// What is wrong with a batch. The records before it were printed.
     pub fn run(self, bytes: &[u8], aborted: &mut AbortedTransactions) -> Result<i64, String> {
-        let Printing { format, place, offsets, left, mut decoder, print } = self;
+        let Printing { format, place, offsets, filter, left, mut decoder, print } = self;
         let (mut out, mut is_wanted, none) =
             (Vec::with_capacity(2 * PIECE_BYTES), true, Decodings::default());
         let next = fetched::read(bytes, offsets.start, aborted, &mut |record| {
             if record.offset >= offsets.end {
                 return false;
+            }
+            if !filter.matches(record) {
+                return true;
             }
             match &mut decoder {
                 Some(decode) => format.write(place, record, &decode(record), &mut out),
@@ -312,8 +317,15 @@ mod tests {
                 pieces.push(piece.len() / 40_000);
                 pieces.len() < pieces_max
             };
-            let printing =
-                Printing { format, place: ("t", 0), offsets, left: &mut left, decoder: None, print };
+            let printing = Printing {
+                format,
+                place: ("t", 0),
+                offsets,
+                filter: &ExactFilter::default(),
+                left: &mut left,
+                decoder: None,
+                print,
+            };
             (printing.run(&batch.build(), &mut AbortedTransactions::default()).unwrap(), pieces)
         };
         assert_eq!(printed(1..6, 99, 99), (6, vec![2, 2, 1]));

@@ -28,5 +28,5 @@ pub use format::{Decoding, Decodings, Printing, RecordFormat, Template, time_tex
 pub use input::{CHUNK_BYTES, Lines};
 pub use json_output::record_json;
 pub use merge::{RecordPlace, merged_order};
-pub use search::{RecordSearch, sizes};
+pub use search::{ExactFilter, RecordSearch, sizes};
 pub use table::TextTable;

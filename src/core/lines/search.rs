@@ -1,4 +1,4 @@
-//! Finds the records whose key or value contains a search string.
+//! Finds the records whose key or value contains a search string, or that have an exact key and headers.
 
 use memchr::memmem::Finder;
 use ringlog_base::Offset;
@@ -16,6 +16,25 @@ type Visitor<'a> = &'a mut dyn FnMut(&RecordView<'_>, [bool; 2]);
 pub fn sizes(record: &RecordView<'_>) -> Cut {
     let bytes = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     record.cut.unwrap_or(Cut { key_bytes: bytes(record.key), value_bytes: bytes(record.value) })
+}
+
+/// The key and the headers that a record must have, byte for byte.
+#[derive(Clone, Debug, Default)]
+pub struct ExactFilter {
+    pub key: Option<String>,
+    /// Names with their values.
+    pub headers: Vec<(String, String)>,
+}
+
+impl ExactFilter {
+    #[must_use]
+    pub fn matches(&self, record: &RecordView<'_>) -> bool {
+        let has_header = |(name, value): &(String, String)| {
+            record.headers.into_iter().any(|header| header == (name.as_bytes(), Some(value.as_bytes())))
+        };
+        self.key.as_ref().is_none_or(|key| record.key == Some(key.as_bytes()))
+            && self.headers.iter().all(has_header)
+    }
 }
 
 pub struct RecordSearch<'a> {

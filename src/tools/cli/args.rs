@@ -130,6 +130,15 @@ pub enum Command {
         #[command(subcommand)]
         command: QuotaCommand,
     },
+    /// Show how the topics, groups' settings, users, ACLs and quotas of a cluster differ from a file. Nothing is changed.
+    Plan(ringlog_commands::declared::PlanFlags),
+    /// Make a cluster's topics, groups' settings, users, ACLs and quotas those of a file.
+    ///
+    /// The cluster checks the changes before the first is made. Nothing is deleted without --delete.
+    Apply(ringlog_commands::declared::ApplyFlags),
+    /// Print a cluster's topics, groups' settings, users, ACLs and quotas as a file for `plan` and `apply`.
+    #[command(mut_arg("json", |json| json.hide(true)))]
+    Export(BrokerFlags),
     /// List who has changed what in the cluster, the failed logins, and the refused operations.
     Audit(ringlog_commands::audit::ListAudit),
     /// Copy the topics and groups of another cluster with their offsets, and take them over.
@@ -188,6 +197,10 @@ pub struct ClusterFlags {
     /// Number of coordinators that run as separate processes. Without this flag the brokers are the coordinators.
     #[arg(long, value_name = "N")]
     pub coordinators: Option<u16>,
+    /// Let clients go on while all brokers but one are down: three coordinators run as separate processes, every broker
+    /// has a replica, and one replica in sync is enough.
+    #[arg(long)]
+    pub n_minus_one: bool,
     /// Client port of the first broker. The other nodes use the following ports. A node's peer port is 1000 higher than
     /// its client port, and its admin port 552 higher.
     #[arg(long, value_name = "PORT", default_value_t = 9092)]

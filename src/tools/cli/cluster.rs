@@ -78,7 +78,11 @@ fn run(flags: &ClusterFlags) -> Result<(), String> {
 }
 
 fn plan_nodes(flags: &ClusterFlags) -> Result<Vec<LocalNode>, String> {
-    let (brokers, coordinators) = (flags.brokers, flags.coordinators.unwrap_or(0));
+    let (brokers, coordinators) =
+        (flags.brokers, flags.coordinators.unwrap_or(if flags.n_minus_one { 3 } else { 0 }));
+    if flags.n_minus_one && coordinators == 0 {
+        return Err("--n-minus-one needs coordinators that aren't brokers".to_owned());
+    }
     if brokers == 0 {
         return Err("--brokers: at least 1".to_owned());
     }
@@ -117,8 +121,8 @@ fn configuration(
         (Some(_), true) => "broker",
         (Some(_), false) => "broker,coordinator",
     };
-    let factor = flags.brokers.min(3);
-    let min_isr = if factor > 2 { 2 } else { 1 };
+    let factor = if flags.n_minus_one { flags.brokers } else { flags.brokers.min(3) };
+    let min_isr = if factor > 2 && !flags.n_minus_one { 2 } else { 1 };
     let node_count = u64::try_from(nodes.len()).unwrap_or(1).max(1);
     let text = |value: &dyn std::fmt::Display| format!("\"{value}\"");
     let mut keys = vec![
@@ -302,6 +306,7 @@ mod tests {
 
     fn flags(brokers: u16, coordinators: Option<u16>) -> ClusterFlags {
         ClusterFlags {
+            n_minus_one: false,
             brokers,
             coordinators,
             port: 9092,

@@ -86,17 +86,13 @@ pub fn run(cli: &Cli) -> u8 {
         }
         Command::User { command } => user::run(command),
         Command::Acl { command } => ringlog_commands::run(Task::Acl(command.clone())),
+        Command::Plan(flags) => ringlog_commands::run(Task::Plan(flags.clone())),
+        Command::Apply(flags) => ringlog_commands::run(Task::Apply(flags.clone())),
+        Command::Export(flags) => ringlog_commands::run(Task::Export(flags.clone())),
         Command::Audit(flags) => ringlog_commands::run(Task::Audit(flags.clone())),
         Command::Quota { command } => ringlog_commands::run(Task::Quota(command.clone())),
         Command::Mirror { command } => ringlog_commands::run(Task::Mirror(command.clone())),
-        Command::Config { command: ConfigCommand::Explain { key, flags } } => explain(key.as_deref(), flags),
-        Command::Config { command: ConfigCommand::Import { file } } => import(file),
-        Command::Config { command: ConfigCommand::Describe(flags) } => {
-            ringlog_commands::run(Task::DescribeConfig(flags.clone()))
-        }
-        Command::Config { command: ConfigCommand::Alter(flags) } => {
-            ringlog_commands::run(Task::AlterConfig(flags.clone()))
-        }
+        Command::Config { command } => config(command),
         Command::Completion { shell } => {
             manual::completion(*shell);
             Ok(())
@@ -151,6 +147,15 @@ fn format_dir(dir: &std::path::Path) -> Result<(), Vec<String>> {
         dir.display()
     ));
     Ok(())
+}
+
+fn config(command: &ConfigCommand) -> Result<(), Vec<String>> {
+    match command {
+        ConfigCommand::Explain { key, flags } => explain(key.as_deref(), flags),
+        ConfigCommand::Import { file } => import(file),
+        ConfigCommand::Describe(flags) => ringlog_commands::run(Task::DescribeConfig(flags.clone())),
+        ConfigCommand::Alter(flags) => ringlog_commands::run(Task::AlterConfig(flags.clone())),
+    }
 }
 
 fn explain(key: Option<&str>, flags: &ConfigFlags) -> Result<(), Vec<String>> {

@@ -4,6 +4,7 @@
 use super::sources;
 use crate::args::{ConfigFlags, UserCommand};
 use bytes::Bytes;
+use ringlog_admin::users;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_cluster::{Command, CredentialChange};
 use ringlog_commands::Task;
@@ -13,9 +14,7 @@ use ringlog_node::{new_users, refuse_kafka};
 use ringlog_rt::print_line;
 use ringlog_rt::{create_folder, get_page_unix, random_secret, write_private_file};
 use ringlog_security::sasl::{ITERATIONS_DEFAULT, ScramCredential, ScramMechanism};
-use ringlog_wire::generated::alter_user_scram_credentials_request::{
-    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
-};
+use ringlog_wire::generated::AlterUserScramCredentialsRequest;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -65,7 +64,7 @@ pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
 
 /// A change of a user's credential for one mechanism.
 enum Change {
-    Set { mechanism: ScramMechanism, salt: Bytes, salted_password: Bytes },
+    Set { mechanism: ScramMechanism, salt: Bytes, password: String },
     Remove(ScramMechanism),
 }
 
@@ -73,9 +72,15 @@ impl Change {
     /// Converts the change to a command that is stored in a data directory.
     fn command(self, name: &str) -> Command {
         let change = match self {
-            Change::Set { mechanism, salt, salted_password } => CredentialChange::Set(
-                ScramCredential::from_salted_password(mechanism, &salted_password, salt, ITERATIONS_DEFAULT),
-            ),
+            Change::Set { mechanism, salt, password } => {
+                let salted = mechanism.salt_password(password.as_bytes(), &salt, ITERATIONS_DEFAULT);
+                CredentialChange::Set(ScramCredential::from_salted_password(
+                    mechanism,
+                    &salted,
+                    salt,
+                    ITERATIONS_DEFAULT,
+                ))
+            }
             Change::Remove(mechanism) => CredentialChange::Remove(mechanism),
         };
         Command::AlterUser { name: name.into(), change }
@@ -83,23 +88,10 @@ impl Change {
 
     /// Converts the change to a request for a running cluster.
     fn request(self, name: &str) -> AlterUserScramCredentialsRequest {
-        let (name, mut request) = (name.into(), AlterUserScramCredentialsRequest::default());
         match self {
-            Change::Set { mechanism, salt, salted_password } => {
-                let (mechanism, iterations) = (mechanism.code(), ITERATIONS_DEFAULT.get().cast_signed());
-                request.upsertions.push(ScramCredentialUpsertion {
-                    name,
-                    mechanism,
-                    iterations,
-                    salt,
-                    salted_password,
-                });
-            }
-            Change::Remove(mechanism) => {
-                request.deletions.push(ScramCredentialDeletion { name, mechanism: mechanism.code() })
-            }
+            Change::Set { mechanism, salt, password } => users::setting(name, mechanism, &password, salt),
+            Change::Remove(mechanism) => users::removal(name, mechanism),
         }
-        request
     }
 }
 
@@ -110,16 +102,15 @@ fn check_name(name: &str) -> Result<(), String> {
 
 fn add(password_file: &Path, mechanisms: &[String]) -> Result<Vec<Change>, String> {
     let password = ringlog_rt::read_password(password_file)?;
-    let password = password.as_bytes();
     let mechanisms = if mechanisms.is_empty() {
         ScramMechanism::ALL.to_vec()
     } else {
         mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?
     };
-    let change = |mechanism: ScramMechanism| {
-        let salt = Bytes::copy_from_slice(&random_secret());
-        let salted_password = mechanism.salt_password(password, &salt, ITERATIONS_DEFAULT).into();
-        Change::Set { mechanism, salt, salted_password }
+    let change = |mechanism| Change::Set {
+        mechanism,
+        salt: Bytes::copy_from_slice(&random_secret()),
+        password: password.clone(),
     };
     Ok(mechanisms.into_iter().map(change).collect())
 }

@@ -1,10 +1,8 @@
-//! `ringlog cluster health`, `brokers`, `disks` and `quorum`: show the state of a running cluster.
+//! `ringlog cluster brokers`, `disks` and `quorum`: show the state of a running cluster.
 
 use super::activity::AdminFlags;
 use super::advice::explain;
 use super::confirm::counted;
-use super::contents::{partitions_of, topic_name};
-use super::doctor;
 use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
 use super::placement::{self, Drain, Forget, Move, MoveFlags, Moves};
@@ -15,24 +13,19 @@ use super::stopping::{self, SafeToStop};
 use super::storage::{self, Erase, GiveUp};
 use super::version::{self, Version};
 use super::voters::{self, Voters};
+use super::{doctor, health};
 use clap::Subcommand;
 use ringlog_admin::cluster::{self, Disks};
-use ringlog_admin::{Place, quorum};
-use ringlog_base::{SortedMap, SortedSet};
+use ringlog_admin::quorum;
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_diagnosis::DiskUse;
-use ringlog_io::Runtime as _;
 use ringlog_wire::generated::describe_quorum_response::ReplicaState;
-use ringlog_wire::generated::metadata_response::MetadataResponse;
-use std::time::Duration;
-
-/// The time that `health` gives a leader to open a log.
-const OPENING_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show what is wrong with a cluster: partitions without a leader, replicas that aren't in sync, and brokers that
-    /// don't answer.
+    /// don't answer. Say how many further failures it bears.
     ///
     /// The exit status is 0 if nothing is wrong, and 1 otherwise.
     Health(BrokerFlags),
@@ -74,7 +67,7 @@ pub enum ClusterCommand {
     Maintenance(Maintenance),
     /// Move all replicas away from brokers, for example before they are removed.
     Drain(Drain),
-    /// Spread replicas and leaders evenly over all brokers, for example after adding one.
+    /// Spread each topic's replicas and leaders, and their bytes, evenly over all brokers, for example after adding one.
     Balance(MoveFlags),
     /// Move the replicas of one partition to the brokers that you name.
     Move(Move),
@@ -113,7 +106,7 @@ impl ClusterCommand {
 
 pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Result<Report, ClientError> {
     match command {
-        ClusterCommand::Health(_) => health(session).await,
+        ClusterCommand::Health(_) => health::run(session).await,
         ClusterCommand::Brokers(_) => brokers(session).await,
         ClusterCommand::Disks { admin, .. } => disks(session, admin).await,
         ClusterCommand::Erase(command) => storage::erase(session, command).await,
@@ -132,89 +125,10 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
     }
 }
 
-async fn health(session: &mut Session) -> Result<Report, ClientError> {
-    let answer = session.metadata(None).await?;
-    let mut problems = Vec::new();
-    for id in session.broker_ids().await? {
-        if let Err(error) = session.broker(id).await {
-            problems.push(explain(&error));
-        }
-    }
-    let partitions: usize = answer.topics.iter().map(|topic| topic.partitions.len()).sum();
-    let mut closed = closed_logs(session, &answer).await?;
-    if !closed.is_empty() {
-        // The leader of a new partition may be about to open its log.
-        session.world.sleep(OPENING_TIME).await;
-        closed = closed_logs(session, &answer).await?;
-    }
-    let unhealthy = unhealthy_table(&answer, &closed);
-    if !unhealthy.rows.is_empty() {
-        problems.push(format!("{} of {partitions} partitions need attention", unhealthy.rows.len()));
-    }
-    let modes = maintenance::modes(session).await?;
-    let maintained: Vec<i32> =
-        modes.into_iter().filter(|(_, mode)| *mode == Some(true)).map(|(id, _)| id).collect();
-    let report = Report::default()
-        .fact("cluster", answer.cluster_id.as_deref())
-        .fact("healthy", problems.is_empty())
-        .fact("brokers", answer.brokers.len())
-        .fact("in maintenance", &maintained[..])
-        .fact("topics", answer.topics.len())
-        .fact("partitions", partitions)
-        .table(unhealthy);
-    Ok(Report { problems, ..report })
-}
-
-/// The partitions whose leader reports no log, as while it waits for a missing file. Brokers that don't answer are left out.
-async fn closed_logs(
-    session: &mut Session,
-    answer: &MetadataResponse,
-) -> Result<SortedSet<Place>, ClientError> {
-    let (partitions, mut closed) = (partitions_of(&answer.topics), SortedSet::new());
-    for (id, disks) in session.run_each(|id| cluster::disks(id, None)).await? {
-        // Old versions of DescribeLogDirs refuse with an empty list.
-        let Some(disks) = disks.ok().filter(|it| !it.0.is_empty()) else { continue };
-        let open: SortedSet<_> = disks.replicas().map(|(topic, index, _)| (topic, index)).collect();
-        let lacking = partitions
-            .iter()
-            .filter(|((topic, index), it)| it.leader_id == id && !open.contains(&(topic.as_str(), *index)));
-        closed.extend(lacking.map(|(place, _)| place.clone()));
-    }
-    Ok(closed)
-}
-
-/// The partitions that have no leader or no open log, or a replica that isn't in sync.
-fn unhealthy_table(answer: &MetadataResponse, closed: &SortedSet<Place>) -> Table {
-    let columns = &["topic", "partition", "problem", "leader", "replicas", "in sync"];
-    let mut table = Table::new("unhealthy partitions", columns);
-    for topic in &answer.topics {
-        for partition in &topic.partitions {
-            let problem = if partition.leader_id < 0 {
-                "no leader"
-            } else if closed.contains(&(topic_name(topic), partition.partition_index)) {
-                "log offline"
-            } else if partition.isr_nodes.len() < partition.replica_nodes.len() {
-                "under-replicated"
-            } else {
-                continue;
-            };
-            table.row([
-                topic.name.as_deref().into(),
-                partition.partition_index.into(),
-                problem.into(),
-                Some(partition.leader_id).filter(|leader| *leader >= 0).into(),
-                partition.replica_nodes[..].into(),
-                partition.isr_nodes[..].into(),
-            ]);
-        }
-    }
-    table
-}
-
 async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
+    let mut problems = Vec::from_iter(session.staleness().await?);
     let answer = session.metadata(None).await?;
     let dirs = session.run_each(|id| cluster::disks(id, None).catching()).await?;
-    let mut problems = Vec::new();
     let modes = maintenance::modes(session).await?;
     let columns =
         &["broker", "address", "rack", "leads", "replicas", "used bytes", "free bytes", "maintenance"];
@@ -378,7 +292,6 @@ async fn quorum(session: &mut Session) -> Result<Report, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 
     #[test]
     fn a_broker_whose_disk_is_unknown_is_named() {
@@ -387,24 +300,5 @@ mod tests {
         let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
         assert_eq!(json["disks"][0]["dead_bytes"], 7);
         assert_eq!(report.problems, ["broker 2 hasn't reported its disk"]);
-    }
-
-    #[test]
-    fn only_partitions_with_a_problem_are_shown() {
-        let partition = |index, leader, isr: &[i32]| MetadataResponsePartition {
-            partition_index: index,
-            leader_id: leader,
-            replica_nodes: vec![1, 2],
-            isr_nodes: isr.to_vec(),
-            ..MetadataResponsePartition::default()
-        };
-        let partitions = vec![partition(0, 1, &[1, 2]), partition(1, 1, &[1]), partition(2, -1, &[])];
-        let topic = MetadataResponseTopic { name: Some("t".into()), partitions, ..Default::default() };
-        let table = unhealthy_table(
-            &MetadataResponse { topics: vec![topic], ..MetadataResponse::default() },
-            &SortedSet::new(),
-        );
-        let problems: Vec<String> = table.rows.iter().map(|row| format!("{} {}", row[1], row[2])).collect();
-        assert_eq!(problems, ["1 under-replicated", "2 no leader"]);
     }
 }

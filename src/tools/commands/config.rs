@@ -4,8 +4,7 @@ use super::confirm::TopicConfirmFlags;
 use super::report::Report;
 use super::retention;
 use super::session::{BrokerFlags, Session};
-use super::settings::{Assignment, Changes, Resource, settings_table};
-use super::units::parse_setting;
+use super::settings::{Assignment, Changes, Resource, parse_setting, settings_table};
 use clap::Args;
 use ringlog_client::ClientError;
 

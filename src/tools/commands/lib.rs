@@ -9,7 +9,8 @@
 //! | `audit` | who has changed what |
 //! | `deletion`, `elect`, `voters` | deleting topics and records; electing leaders; the voters of the quorum |
 //! | `confirm`, `contents`, `retention` | what a command will destroy, and the question before it |
-//! | `units` | durations and sizes, as users write them |
+//! | `declared` | `plan`, `apply` and `export`: topics, users and rights in a file |
+//! | `health` | whether partitions work and the metadata is current; how many failures a cluster bears |
 //! | `doctor` | what is wrong with a cluster, and what to change |
 //! | `top` | who uses a cluster, live |
 //! | `activity` | what Ringlog brokers say about their clients, which `top` reads |
@@ -38,11 +39,13 @@ mod confirm;
 pub mod consume;
 mod contents;
 pub mod context;
+pub mod declared;
 mod deletion;
 pub mod disk;
 mod doctor;
 mod elect;
 pub mod group;
+mod health;
 pub mod log;
 mod maintenance;
 pub mod mirror;
@@ -62,7 +65,6 @@ mod target;
 pub mod top;
 pub mod topic;
 pub mod txn;
-mod units;
 mod user;
 mod version;
 mod voters;
@@ -73,6 +75,7 @@ pub use doctor::Doctor;
 pub use target::{BrokerFlags, Target, VARIABLES, check_client_settings};
 
 use report::Report;
+use ringlog_admin::units;
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
 use ringlog_rt::RtConf;
@@ -101,6 +104,9 @@ pub enum Task {
     Quota(quota::QuotaCommand),
     Audit(audit::ListAudit),
     Mirror(Box<mirror::MirrorCommand>),
+    Plan(declared::PlanFlags),
+    Apply(declared::ApplyFlags),
+    Export(BrokerFlags),
     ListUsers(BrokerFlags),
     /// Set or remove the credentials of a user.
     AlterUser {
@@ -129,7 +135,9 @@ impl Task {
             Task::Quota(command) => command.brokers(),
             Task::Audit(flags) => &flags.brokers,
             Task::Mirror(command) => command.brokers(),
-            Task::ListUsers(brokers) => brokers,
+            Task::Plan(flags) => &flags.source.brokers,
+            Task::Apply(flags) => &flags.source.brokers,
+            Task::Export(brokers) | Task::ListUsers(brokers) => brokers,
         }
     }
 }
@@ -217,6 +225,9 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         Task::AlterUser { name, requests, removal: Some(confirm), .. } => {
             user::remove(session, name, requests, confirm).await
         }
+        Task::Plan(flags) => declared::plan(session, flags).await,
+        Task::Apply(flags) => declared::apply(session, flags).await,
+        Task::Export(_) => declared::export(session).await,
         Task::ListUsers(_) => user::list(session).await,
         Task::Acl(command) => acl::run(session, command).await,
         Task::Quota(command) => quota::run(session, command).await,

@@ -2,7 +2,8 @@
 
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
-use super::units::{parse_setting, size_text};
+use super::settings::parse_setting;
+use super::units::size_text;
 use clap::{Args, Subcommand};
 use ringlog_admin::quotas::{Entity, Quotas, alter, list, tidied};
 use ringlog_base::SortedMap;

@@ -8,7 +8,7 @@ use super::settings::{Changes, Resource};
 use ringlog_admin::acls;
 use ringlog_admin::contents::Cut;
 use ringlog_admin::retention::{self, Rule};
-use ringlog_admin::settings::Setting;
+use ringlog_admin::settings::{Alterations, Setting};
 use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
@@ -58,6 +58,25 @@ pub(crate) async fn review(
     };
     let topics: Vec<MetadataResponseTopic> = affected.into_values().flatten().collect();
     flags.review(session, &resource.text(), &losses, &topics).await
+}
+
+/// What a change of a topic's settings will delete, other than local copies of tiered records.
+pub(crate) async fn losses_of_topic(
+    session: &mut Session,
+    name: &str,
+    changes: &Alterations<'_>,
+) -> Result<Vec<Loss>, ClientError> {
+    let (resource, mut losses) = (Resource::Topic(name.to_owned()), Vec::new());
+    if retention::may_delete(changes) {
+        let topics = [session.topic(name).await?];
+        let rules = |views: &[Vec<Setting>]| retention::stricter_rules(views, &resource, changes);
+        for rule in
+            affected(session, &resource, &topics, &rules).await?.into_keys().filter(|it| !it.is_local())
+        {
+            losses.push(loss(session, rule, &topics).await);
+        }
+    }
+    Ok(losses)
 }
 
 async fn has_authorizer(session: &mut Session) -> bool {

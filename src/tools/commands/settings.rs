@@ -2,7 +2,7 @@
 
 use super::report::{Cell, Table};
 use super::session::Session;
-use super::units::setting_text;
+use super::units::{plain_value, setting_text};
 pub(crate) use ringlog_admin::settings::Resource;
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, REQUEST_TOPICS_MAX, Setting};
 use ringlog_base::{SortedMap, SortedSet};
@@ -27,6 +27,12 @@ impl FromStr for Assignment {
             _ => Err("must be NAME=VALUE".to_owned()),
         }
     }
+}
+
+/// Parses `NAME=VALUE`, and converts a value such as `7d` or `10GiB` to the setting's unit.
+pub(crate) fn parse_setting(text: &str) -> Result<Assignment, String> {
+    let Assignment { name, value } = text.parse()?;
+    Ok(Assignment { value: plain_value(&name, &value)?, name })
 }
 
 /// Changes of settings.

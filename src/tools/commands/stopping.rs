@@ -4,7 +4,8 @@ use super::doctor::gather;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
-use ringlog_admin::{cluster, quorum};
+use ringlog_admin::cluster;
+use ringlog_admin::quorum::{self, Quorum};
 use ringlog_base::{SortedSet, plural};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
@@ -49,6 +50,20 @@ pub(crate) async fn run(session: &mut Session, command: &SafeToStop) -> Result<R
     }
 }
 
+/// Adds the voters to the layout, and takes brokers that don't answer out of its in-sync replicas, except for `spared`.
+/// A broker that has just failed is still in sync according to the metadata. Returns the voters that work.
+pub(crate) fn working_voters(facts: &mut Facts, quorum: &Quorum, spared: Option<i32>) -> SortedSet<i32> {
+    let voters = &quorum.current_voters;
+    facts.layout.voters = voters.iter().map(|voter| voter.replica_id).collect();
+    for partition in facts.layout.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.in_sync.retain(|id| Some(*id) == spared || !facts.unreachable.contains_key(id));
+    }
+    // The times come from the clock of the quorum's leader.
+    let now_ms = voters.iter().map(|voter| voter.last_caught_up_timestamp).max().unwrap_or(0);
+    let working = voters.iter().filter(|voter| now_ms - voter.last_caught_up_timestamp <= VOTER_BEHIND_MS);
+    working.map(|voter| voter.replica_id).filter(|id| !facts.unreachable.contains_key(id)).collect()
+}
+
 /// Judges the stop of a node by what the Kafka protocol tells.
 pub(crate) async fn judge(session: &mut Session, id: i32) -> Result<StopVerdict, ClientError> {
     let (quorum, _) = session.run(quorum::describe()).await?;
@@ -56,21 +71,12 @@ pub(crate) async fn judge(session: &mut Session, id: i32) -> Result<StopVerdict,
     gather::layout(session, &metadata, &mut facts).await;
     let asked = session.any_broker_id().await?;
     gather::settings(session, asked, &Vec::from_iter(&metadata.topics), &mut facts).await?;
-    let (mut layout, voters) = (facts.layout, &quorum.current_voters);
-    layout.voters = voters.iter().map(|voter| voter.replica_id).collect();
+    let (working, layout) = (working_voters(&mut facts, &quorum, Some(id)), facts.layout);
     if !layout.voters.contains(&id) && !layout.brokers.iter().any(|broker| broker.id == id) {
         let why = format!("no running broker, no replica and no voter has the ID {id}");
         return Err(ClientError::Missing { what: "node", why });
     }
-    // A broker that has just failed is still in sync according to the metadata.
-    for partition in layout.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-        partition.in_sync.retain(|other| *other == id || !facts.unreachable.contains_key(other));
-    }
-    // The times come from the clock of the quorum's leader.
-    let now_ms = voters.iter().map(|voter| voter.last_caught_up_timestamp).max().unwrap_or(0);
-    let working = voters.iter().filter(|voter| now_ms - voter.last_caught_up_timestamp <= VOTER_BEHIND_MS);
-    let working = working.map(|voter| voter.replica_id).filter(|id| !facts.unreachable.contains_key(id));
-    let mut verdict = judge_stop(&layout, &working.collect(), id, true);
+    let mut verdict = judge_stop(&layout, &working, id, true);
     // If the broker doesn't answer, the others know the topics that it shares with them.
     let running =
         metadata.brokers.iter().map(|broker| broker.node_id).filter(|it| !facts.unreachable.contains_key(it));

@@ -6,18 +6,18 @@ use super::deletion::{self, DeleteRecords, DeleteTopics};
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
-use super::settings::{Assignment, Changes, Resource, settings_table};
-use super::units::parse_setting;
+use super::settings::{Assignment, Changes, Resource, parse_setting, settings_table};
 use super::{placement, retention};
 use clap::{Args, Subcommand};
 use ringlog_admin::partitions::EARLIEST_LOCAL;
+use ringlog_admin::settings::value_of;
 use ringlog_admin::topics::{self, Storage};
 use ringlog_base::{ErrorCode, Order, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 
 /// Time limit for creating topics and partitions, in ms.
-const TIMEOUT_MS: i32 = 30_000;
+pub(crate) const TIMEOUT_MS: i32 = 30_000;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum TopicCommand {
@@ -113,9 +113,13 @@ pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result
 }
 
 async fn list(session: &mut Session, internal: bool) -> Result<Report, ClientError> {
+    let problems = Vec::from_iter(session.staleness().await?);
     let answer = session.metadata(None).await?;
-    let storage = session.storage(None).await?;
-    Ok(Report::default().table(topics_table(&answer.topics, &storage, internal)))
+    let mut table = topics_table(&answer.topics, &session.storage(None).await?, internal);
+    if !problems.is_empty() {
+        table.rows.iter_mut().for_each(|row| row[3..5].fill(Cell::Missing));
+    }
+    Ok(Report { problems, ..Report::default() }.table(table))
 }
 
 fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: bool) -> Table {
@@ -145,10 +149,11 @@ fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: b
 }
 
 pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
+    let mut problems = Vec::from_iter(session.staleness().await?);
     let topic = session.topic(name).await?;
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
-    let (mut problems, mut starts, mut ends) = (Vec::new(), SortedMap::new(), SortedMap::new());
+    let (mut starts, mut ends) = (SortedMap::new(), SortedMap::new());
     let (storage, mut local_starts) = (session.storage(Some(name)).await?, SortedMap::new());
     let local = storage.bytes(name).map(|_| (EARLIEST_LOCAL, &mut local_starts));
     for (timestamp, found) in [(EARLIEST, &mut starts), (LATEST, &mut ends)].into_iter().chain(local) {
@@ -228,8 +233,10 @@ async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, Clie
     if let Some(factor) = flags.replicas {
         placement::set_factor(session, &flags.topic, factor, true).await?;
     }
+    let keys = keys_move(session, flags).await;
+    let with_keys = |report: Report| keys.into_iter().fold(report, |report, text| report.fact("keys", text));
     if let Some(preview) = retention::review(session, &resource, &changes, &flags.confirm).await? {
-        return Ok(preview);
+        return Ok(with_keys(preview));
     }
     add_partitions(session, flags, false).await?;
     if !changes.are_none() {
@@ -238,7 +245,15 @@ async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, Clie
     if let Some(factor) = flags.replicas {
         placement::set_factor(session, &flags.topic, factor, false).await?;
     }
-    Ok(Report::default().fact("changed", resource.text()))
+    Ok(with_keys(Report::default().fact("changed", resource.text())))
+}
+
+/// What the new partitions do to the keys, if there are any.
+async fn keys_move(session: &mut Session, flags: &AlterTopic) -> Option<&'static str> {
+    flags.partitions?;
+    // Adding partitions needs no permission to describe settings.
+    let settings = session.settings(&Resource::Topic(flags.topic.clone())).await.unwrap_or_default();
+    Some(topics::keys_move(value_of(&settings, "cleanup.policy").is_some_and(|it| it.contains("compact"))))
 }
 
 async fn add_partitions(

@@ -457,6 +457,8 @@ pub enum ToMetadata {
     FetchStuck { shard: ShardId, fetch: StuckFetch, is_stuck: bool },
     /// To every shard: the partitions that this broker must not serve, whatever its metadata says.
     Withdraw(Box<Withdrawal>),
+    /// Whether the active controller has stopped answering this broker's heartbeats.
+    CutOff(bool),
     /// To the first shard: leaders on the sending shard have changed their in-sync replicas.
     FollowersMoved(Vec<FollowerMove>),
     /// Other brokers lead the partitions that this broker led. The receiver may stop.

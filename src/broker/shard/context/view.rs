@@ -15,6 +15,8 @@ pub struct MetadataView {
     withdrawal: RefCell<Withdrawal>,
     /// The active controller, as far as this node knows.
     controller: Cell<Option<NodeId>>,
+    /// The active controller doesn't answer this broker's heartbeats.
+    is_cut_off: Cell<bool>,
     /// The number of metadata records that all replicas here have applied. `state` is ahead while a replica is being
     /// opened.
     replicas_applied: Cell<u64>,
@@ -33,6 +35,11 @@ impl MetadataView {
 
     pub fn controller(&self) -> Option<NodeId> {
         self.controller.get()
+    }
+
+    /// Whether changes may have been missed, or can't be made.
+    pub fn is_stale(&self) -> bool {
+        self.controller().is_none() || self.is_cut_off.get()
     }
 
     /// The voters of the metadata quorum. The metadata may lack them, and the configuration counts in that case.
@@ -79,6 +86,10 @@ impl MetadataWriter {
     /// Returns whether the active controller has changed.
     pub fn set_controller(&self, controller: Option<NodeId>) -> bool {
         self.0.controller.replace(controller) != controller
+    }
+
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        self.0.is_cut_off.set(is_cut_off);
     }
 
     pub fn set_withdrawal(&self, withdrawal: Withdrawal) {

@@ -138,7 +138,7 @@ impl Metadata {
     /// Watches the contact with the active controller, and tells the shards which partitions they must not serve.
     pub(super) async fn contact_task(self: Rc<Self>) {
         let (node, health) = (&self.node, &self.health);
-        let mut announced = Withdrawal::default();
+        let (mut announced, mut announced_cut_off) = (Withdrawal::default(), false);
         node.ready().await;
         while !node.is_draining() {
             let began = node.world().mono();
@@ -153,8 +153,14 @@ impl Metadata {
             let was_cut_off = health.contact().is_cut_off();
             let due = health.contact_mut().tick(&others);
             due.into_iter().for_each(|id| node.world().spawn(self.clone().ping(id)));
-            if !was_cut_off && health.contact().is_cut_off() {
+            let is_cut_off = health.contact().is_cut_off();
+            if !was_cut_off && is_cut_off {
                 self.quorum().review_source();
+            }
+            if std::mem::replace(&mut announced_cut_off, is_cut_off) != is_cut_off {
+                node.with_outbox(|out| {
+                    node.every_shard().for_each(|to| out.send(to, ToMetadata::CutOff(is_cut_off)))
+                });
             }
             let withdrawal = health.contact().withdrawal(node.id(), &voters, &others);
             if withdrawal != announced {

@@ -173,6 +173,7 @@ impl Metadata {
             ToMetadata::Controller(controller) => {
                 self.view.set_controller(controller);
             }
+            ToMetadata::CutOff(is_cut_off) => self.view.set_cut_off(is_cut_off),
             ToMetadata::FollowersMoved(moves) => {
                 if let Some(logger) = &self.logger {
                     let now = self.node.world().mono();

@@ -75,6 +75,7 @@ impl Planner {
             conf: self.node.conf(),
             node: self.node.info(),
             active_controller: view.controller(),
+            is_stale: view.is_stale(),
             now_ms: world.wall_ms(),
             stopwatch: &stopwatch,
             random: &random,

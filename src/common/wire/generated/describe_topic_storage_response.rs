@@ -6,6 +6,7 @@ use crate::{Decode, DecodeError, Encode, EncodeError, Reader, Str, Writer};
 pub struct DescribeTopicStorageResponse {
     pub throttle_time_ms: i32,
     pub topics: Vec<TopicStorage>,
+    pub is_stale: bool,
 }
 
 impl Decode for DescribeTopicStorageResponse {
@@ -18,7 +19,13 @@ impl Decode for DescribeTopicStorageResponse {
         let mut out = DescribeTopicStorageResponse::default();
         out.throttle_time_ms = r.i32()?;
         out.topics = array(r, flexible, |r| Ok(TopicStorage::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                0 => out.is_stale = r.bool()?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -29,7 +36,13 @@ impl Encode for DescribeTopicStorageResponse {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
         w.array(&self.topics, flexible, version)?;
-        w.no_tagged_fields();
+        w.uvarint(u32::from(self.is_stale));
+        if self.is_stale {
+            w.tagged_field(0, |w| {
+                w.bool(self.is_stale);
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

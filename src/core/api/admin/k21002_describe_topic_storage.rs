@@ -1,5 +1,5 @@
 //! DescribeTopicStorage (key 21002), version 0: what tiered topics have in the object store, and which topics are
-//! read-only copies. The API is Ringlog's own.
+//! read-only copies. It also says whether the broker's metadata may be stale. The API is Ringlog's own.
 //!
 //! The answer comes from the metadata, so it needs neither a leader nor the store. It leaves out all other topics, and
 //! the topics on which the client lacks Describe.
@@ -25,7 +25,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             None => context.cluster.topics().map(|topic| topic.id).collect(),
         },
         |context, id, entries| describe(context, *id).iter().for_each(|topic| entries.push(topic)),
-        |_, _| DescribeTopicStorageResponse::default(),
+        |context, _| DescribeTopicStorageResponse { is_stale: context.is_stale, ..Default::default() },
     ))
 }
 

@@ -84,7 +84,7 @@ async fn all(session: &mut Session) -> Result<Vec<Acl>, ClientError> {
 }
 
 /// Adds or removes ACLs. Returns the accepted ACLs, and a report that lists the refusals.
-async fn change(
+pub(crate) async fn change(
     session: &mut Session,
     acls: &[Acl],
     operation: fn(&[Acl]) -> Operation<Vec<Outcome<()>>>,

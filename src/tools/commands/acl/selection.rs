@@ -1,7 +1,7 @@
 //! The flags that describe ACLs: the ACLs to add, or the ACLs to list or remove.
 
 use clap::Args;
-use ringlog_admin::acls::{Acl, Pattern};
+use ringlog_admin::acls::{Acl, Pattern, code_of};
 use ringlog_base::Order;
 use ringlog_security::acl::{AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType};
 
@@ -73,9 +73,8 @@ pub struct AclFlags {
 
 /// Accepts `describe-configs`, and also Kafka's spellings `DescribeConfigs` and `DESCRIBE_CONFIGS`.
 fn parse_operation(text: &str) -> Result<AclOperation, String> {
-    let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
-    let mut all = (0..=i8::MAX).filter_map(AclOperation::from_code);
-    all.find(|it| plain(it.name()) == plain(text)).ok_or_else(|| "--help lists the operations".to_owned())
+    let code = code_of(text, AclOperation::from_code, AclOperation::name);
+    code.and_then(AclOperation::from_code).ok_or_else(|| "--help lists the operations".to_owned())
 }
 
 impl AclFlags {

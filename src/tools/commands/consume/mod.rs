@@ -19,6 +19,7 @@ mod share;
 use super::offsets::{Isolation, Place};
 use super::position::{POSITION_HELP, Position};
 use super::session::{BrokerFlags, Session};
+use super::settings::Assignment;
 use brokers::consumer_conf;
 use clap::Args;
 use format::FormatFlags;
@@ -64,6 +65,9 @@ pub struct Consume {
     /// Stop after this many records.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
+    /// Stop when no record has been printed for this long, such as 10s.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "share")]
+    stop_when_idle: Option<Duration>,
     /// Stop at the current end, like --to latest.
     #[arg(short = 'e', long)]
     stop_at_end: bool,
@@ -77,6 +81,12 @@ pub struct Consume {
     #[arg(long, value_name = "GROUP")]
     #[arg(conflicts_with_all = ["from", "to", "stop_at_end", "partition", "group", "read_committed"])]
     share: Option<String>,
+    /// Print only the records that have exactly this key.
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["group", "share"])]
+    key: Option<String>,
+    /// Print only the records that have exactly this header. Can be repeated.
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE", conflicts_with_all = ["group", "share"])]
+    headers: Vec<Assignment>,
     #[command(flatten)]
     format: FormatFlags,
     /// Print Avro, Protobuf and JSON Schema as JSON, with the schemas of this registry [default: the setting
@@ -154,6 +164,8 @@ struct Printer<'a> {
     /// The result of the fetch that ran while the previous records were being printed.
     ahead: Option<Polled>,
     output_keeps_up: bool,
+    /// When the last record was printed, or the command began.
+    printed_at: Duration,
 }
 
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
@@ -191,10 +203,11 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
         ends: SortedMap::new(),
         ahead: None,
         output_keeps_up: false,
+        printed_at: session.world.mono(),
     };
     let Some(group) = &flags.group else {
         printer.assign(session, &places, &SortedMap::new()).await?;
-        while printer.goes_on() && !output_is_closed() {
+        while printer.goes_on() && !output_is_closed() && !printer.is_idle(session) {
             printer.print_next(session).await?;
         }
         return Ok(());
@@ -213,6 +226,14 @@ impl Printer<'_> {
         self.output.wants_more() && !self.positions.is_empty()
     }
 
+    fn is_idle(&mut self, session: &Session) -> bool {
+        let Some(patience) = self.flags.stop_when_idle else { return false };
+        if self.output.take_has_printed() {
+            self.printed_at = session.world.mono();
+        }
+        !session.is_before(self.printed_at.saturating_add(patience))
+    }
+
     async fn run_as_member(
         &mut self,
         session: &mut Session,
@@ -222,7 +243,11 @@ impl Printer<'_> {
         let mut next_commit = session.world.mono() + COMMIT_INTERVAL;
         // The consumer can't have reached the end before the group has assigned partitions to it.
         let mut was_assigned = false;
-        while session.world.stop_requests() == 0 && self.output.wants_more() && !output_is_closed() {
+        while session.world.stop_requests() == 0
+            && self.output.wants_more()
+            && !output_is_closed()
+            && !self.is_idle(session)
+        {
             if let Some(partitions) = member.heartbeat(session).await? {
                 member.commit(session, &self.output.take_uncommitted()).await?;
                 self.take_over(session, &partitions, group).await?;

@@ -7,7 +7,7 @@ use ringlog_admin::AbortedTransactions;
 use ringlog_admin::consumer::Found;
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-use ringlog_lines::{Printing, RecordFormat};
+use ringlog_lines::{ExactFilter, Printing, RecordFormat};
 use ringlog_wire::batch::RecordView;
 use std::io::{ErrorKind, Write as _};
 use std::ops::Range;
@@ -22,9 +22,12 @@ pub(super) struct Fetched {
 
 pub(super) struct Output<'a> {
     format: RecordFormat,
+    filter: ExactFilter,
     schemas: Schemas<'a>,
     /// The number of records that may still be printed. It is 0 once standard output is closed.
     left: u64,
+    /// `left` at the last `take_has_printed`.
+    left_before: u64,
     /// For each partition, the offset after the last printed record, if that offset hasn't been committed yet.
     uncommitted: SortedMap<Place, i64>,
 }
@@ -32,11 +35,24 @@ pub(super) struct Output<'a> {
 impl<'a> Output<'a> {
     pub(super) fn new(flags: &Consume, schemas: Schemas<'a>) -> Self {
         let (format, left) = (flags.format.format(flags.brokers.json), flags.count.unwrap_or(u64::MAX));
-        Output { format, schemas, left, uncommitted: SortedMap::new() }
+        let headers = flags.headers.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+        Output {
+            format,
+            filter: ExactFilter { key: flags.key.clone(), headers },
+            schemas,
+            left,
+            left_before: left,
+            uncommitted: SortedMap::new(),
+        }
     }
 
     pub(super) fn wants_more(&self) -> bool {
         self.left > 0
+    }
+
+    /// Whether a record was printed since the last call.
+    pub(super) fn take_has_printed(&mut self) -> bool {
+        std::mem::replace(&mut self.left_before, self.left) != self.left
     }
 
     pub(super) fn set_uncommitted(&mut self, place: &Place, offset: i64) {
@@ -74,7 +90,7 @@ impl<'a> Output<'a> {
         bytes: &[u8],
         mut aborted: AbortedTransactions,
     ) -> Result<(), ClientError> {
-        let Output { format, schemas, left, .. } = self;
+        let Output { format, filter, schemas, left, .. } = self;
         let (topic, partition, has_registry) = (place.0.as_str(), place.1, schemas.has_registry());
         let mut decode = |record: &RecordView<'_>| schemas.read((topic, partition), record, format);
         let mut is_open = Ok(true);
@@ -82,6 +98,7 @@ impl<'a> Output<'a> {
             format,
             place: (topic, partition),
             offsets,
+            filter,
             left,
             decoder: if has_registry { Some(&mut decode) } else { None },
             print: &mut |piece| {

@@ -1,5 +1,6 @@
 //! The committed offsets of a group, and how far they are behind.
 
+use crate::contents::partitions_of;
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::report::Table;
 use crate::session::Session;
@@ -15,7 +16,9 @@ pub(super) enum Standing {
     Committed(i64),
     /// The lag of a share group.
     Behind(i64),
-    /// The group has never committed there, or no leader has told the position of a share group.
+    /// The group has never committed there, and no member has the partition.
+    Unread,
+    /// A member has the partition and hasn't committed, or no leader has told the position of a share group.
     Unknown,
 }
 
@@ -36,20 +39,33 @@ pub(super) fn of_share(position: &shares::Position) -> Standing {
 /// The offsets of the partitions that groups read: `None` for a partition without a leader.
 pub(super) struct Logs {
     ends: SortedMap<Place, Option<i64>>,
-    /// Only requested where a group's standing is unknown.
     starts: SortedMap<Place, Option<i64>>,
 }
 
 impl Logs {
-    pub(super) async fn of(session: &mut Session, groups: &[&Standings]) -> Result<Self, ClientError> {
-        let places = |is_meant: &dyn Fn(&Place, Standing) -> bool| {
-            let all = groups.iter().copied().flatten().filter(|(place, it)| is_meant(place, **it));
-            Vec::from_iter(SortedSet::from_iter(all.map(|(place, _)| place)).into_iter().cloned())
-        };
-        let ends = ends(session, &places(&|_, _| true)).await?;
-        let unknown =
-            places(&|place, it| it == Standing::Unknown && ends.get(place).is_some_and(Option::is_some));
-        let starts = session.list_offsets(&unknown, EARLIEST, Isolation::ReadUncommitted).await?;
+    /// Also adds the other partitions of their topics to the standings of consumer groups.
+    pub(super) async fn of(
+        session: &mut Session,
+        groups: &mut [&mut Standings],
+    ) -> Result<Self, ClientError> {
+        let topics_of =
+            |group: &Standings| SortedSet::from_iter(group.keys().map(|(topic, _)| topic.clone()));
+        let names = SortedSet::from_iter(groups.iter().flat_map(|group| topics_of(group)));
+        let topics = session.metadata(Some(&Vec::from_iter(names))).await?.topics;
+        let partitions = partitions_of(&topics);
+        for group in groups.iter_mut().filter(|it| !it.values().any(|it| matches!(it, Standing::Behind(_)))) {
+            for topic in topics_of(group) {
+                for (place, _) in partitions.range((topic.clone(), 0)..=(topic, i32::MAX)) {
+                    group.entry(place.clone()).or_insert(Standing::Unread);
+                }
+            }
+        }
+        let led = Vec::from_iter(
+            partitions.iter().filter(|(_, it)| it.leader_id >= 0).map(|(place, _)| place.clone()),
+        );
+        let mut ends = SortedMap::from_iter(partitions.keys().map(|place| (place.clone(), None)));
+        let starts = session.list_offsets(&led, EARLIEST, Isolation::ReadUncommitted).await?;
+        ends.extend(session.list_offsets(&led, LATEST, Isolation::ReadUncommitted).await?);
         Ok(Logs { ends, starts })
     }
 
@@ -58,10 +74,13 @@ impl Logs {
     }
 
     fn lag(&self, place: &Place, standing: Standing) -> Option<i64> {
+        // Deleted records don't wait.
+        let from = |offset: i64| Some((self.end(place)? - offset.max((*self.starts.get(place)?)?)).max(0));
         match standing {
-            Standing::Committed(at) => Some((self.end(place)? - at).max(0)),
+            Standing::Committed(at) => from(at),
             Standing::Behind(lag) => Some(lag),
-            Standing::Unknown => ((*self.starts.get(place)?)? >= self.end(place)?).then_some(0),
+            Standing::Unread => from(0),
+            Standing::Unknown => from(0).filter(|lag| *lag == 0),
         }
     }
 
@@ -72,7 +91,7 @@ impl Logs {
     }
 }
 
-/// The sum of the lag, and a table with a row for each partition that the group has read or is reading.
+/// The sum of the lag, and a table with a row for each partition of the group's topics.
 pub(super) async fn lag_table(
     session: &mut Session,
     group: &str,
@@ -83,8 +102,8 @@ pub(super) async fn lag_table(
     for member in &info.members {
         readers.extend(member.places().map(|place| (place, member.client.as_str())));
     }
-    let standings = of_consumers(&committed, Some(info));
-    let logs = Logs::of(session, &[&standings]).await?;
+    let mut standings = of_consumers(&committed, Some(info));
+    let logs = Logs::of(session, &mut [&mut standings]).await?;
     let stable = stable_offsets(session, &logs.ends).await?;
     let mut table = match stable.is_empty() {
         true => Table::new("offsets", &["topic", "partition", "committed", "end offset", "lag", "client"]),
@@ -124,37 +143,13 @@ async fn stable_offsets(
     Ok(stable.into_iter().filter_map(below).collect())
 }
 
-/// Requests the end offsets of the partitions that exist: `None` for a partition without a leader. A group may still
-/// have committed offsets for deleted topics.
-pub(super) async fn ends(
-    session: &mut Session,
-    places: &[Place],
-) -> Result<SortedMap<Place, Option<i64>>, ClientError> {
-    let names: SortedSet<&String> = places.iter().map(|(topic, _)| topic).collect();
-    let names: Vec<String> = names.into_iter().cloned().collect();
-    let answer = session.metadata(Some(&names)).await?;
-    let mut has_leader = SortedMap::new();
-    for topic in &answer.topics {
-        let name = topic.name.as_deref().unwrap_or_default();
-        has_leader.extend(topic.partitions.iter().map(|it| ((name, it.partition_index), it.leader_id >= 0)));
-    }
-    let with = |leader: bool| {
-        let has_leader = &has_leader;
-        places.iter().filter(move |place| has_leader.get(&(&*place.0, place.1)) == Some(&leader)).cloned()
-    };
-    let led: Vec<Place> = with(true).collect();
-    let mut ends = session.list_offsets(&led, LATEST, Isolation::ReadUncommitted).await?;
-    ends.extend(with(false).map(|place| (place, None)));
-    Ok(ends)
-}
-
 #[test]
 fn a_partition_without_a_position_counts_as_read_only_if_it_is_empty() {
     let place = |partition| ("t".to_owned(), partition);
     let offsets = |all: [Option<i64>; 4]| (0..).map(place).zip(all).collect();
     let logs = Logs {
         ends: offsets([Some(9), Some(9), Some(9), None]),
-        starts: offsets([None, Some(9), Some(8), None]),
+        starts: offsets([Some(0), Some(9), Some(8), None]),
     };
     let sum = |partition, it| logs.sum(&[(place(0), Standing::Committed(4)), (place(partition), it)].into());
     assert_eq!(
@@ -162,4 +157,5 @@ fn a_partition_without_a_position_counts_as_read_only_if_it_is_empty() {
         [Sum::Exactly(5), Sum::AtLeast(5), Sum::AtLeast(5)]
     );
     assert_eq!([3, 4].map(|it| sum(it, Standing::Committed(0))), [Sum::AtLeast(5), Sum::Exactly(5)]);
+    assert_eq!([Standing::Committed(2), Standing::Unread].map(|it| sum(2, it)), [Sum::Exactly(6); 2]);
 }

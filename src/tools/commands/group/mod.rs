@@ -213,8 +213,8 @@ async fn standings(
 }
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
-    let (mut groups, mut problems) =
-        (Vec::new(), Vec::from_iter(groups::unlisted(&session.metadata(None).await?)));
+    let (mut groups, mut problems) = (Vec::new(), Vec::from_iter(session.staleness().await?));
+    problems.extend(groups::unlisted(&session.metadata(None).await?));
     for (id, listed) in session.run_each(groups::list).await? {
         let mut is_answering = true;
         // The requests reuse the connection to the coordinator, because a cluster may have thousands of groups.
@@ -230,8 +230,8 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
             groups.push((group, id, read.ok().flatten()));
         }
     }
-    let all = Vec::from_iter(groups.iter().filter_map(|(.., standings)| standings.as_ref()));
-    let logs = lag::Logs::of(session, &all).await.map_err(|error| problems.push(explain(&error))).ok();
+    let mut all = Vec::from_iter(groups.iter_mut().filter_map(|(.., standings)| standings.as_mut()));
+    let logs = lag::Logs::of(session, &mut all).await.map_err(|error| problems.push(explain(&error))).ok();
     let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag"]);
     for (group, coordinator, standings) in groups {
         let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty()).into();

@@ -37,8 +37,9 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(Sum, V
         "given up",
     ];
     let positions = positions(session, group, 0).await?;
-    let standings: Standings = positions.iter().map(|(place, it)| (place.clone(), of_share(it))).collect();
-    let logs = Logs::of(session, &[&standings]).await?;
+    let mut standings: Standings =
+        positions.iter().map(|(place, it)| (place.clone(), of_share(it))).collect();
+    let logs = Logs::of(session, &mut [&mut standings]).await?;
     let (mut offsets, mut problems) =
         (Table::new("offsets", COLUMNS), Table::new("problems", &["partition", "problem"]));
     for (place, Position { start_offset, lag, details, .. }) in &positions {

@@ -66,6 +66,15 @@ impl Compression {
     }
 }
 
+/// How a key determines its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Partitioner {
+    /// Murmur2, as in Java's client, franz-go and KafkaJS.
+    Java,
+    /// CRC-32, as in librdkafka, kcat, and Confluent's clients for Python, Go and .NET.
+    Librdkafka,
+}
+
 /// What the lines of standard input are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Input {
@@ -95,9 +104,12 @@ pub struct Produce {
     /// Add a header to each record.
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     headers: Vec<Assignment>,
-    /// Write to this partition. Without this flag, the key determines the partition as in Kafka's clients.
+    /// Write to this partition. Without this flag, the key determines the partition.
     #[arg(short, long, value_name = "N")]
     partition: Option<i32>,
+    /// Choose the partition of a key as this client does. Use that of the topic's other producers.
+    #[arg(long, value_enum, default_value = "java", conflicts_with_all = ["partition", "keep_partitions"])]
+    partitioner: Partitioner,
     /// Which replicas must have a record before the broker confirms it.
     #[arg(long, value_enum, default_value = "all")]
     acks: Acks,
@@ -124,6 +136,7 @@ impl Produce {
     fn batcher_conf(&self, partitions: usize) -> Result<BatcherConf, ClientError> {
         let placement = match self.partition {
             None if self.keep_partitions => Placement::ByLine,
+            None if self.partitioner == Partitioner::Librdkafka => Placement::ByKeyCrc,
             None => Placement::ByKey,
             Some(partition) => {
                 let index = usize::try_from(partition).ok().filter(|index| *index < partitions);

@@ -1,0 +1,94 @@
+//! Asks a cluster for its topics, groups' settings, users, ACLs and quotas.
+
+use crate::contents::topic_name;
+use crate::session::Session;
+use crate::topic::TIMEOUT_MS;
+use ringlog_admin::settings::{self, REQUEST_TOPICS_MAX, Resource};
+use ringlog_admin::{Recipient, acls, moves, quotas, users};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
+use ringlog_client::ClientError;
+use ringlog_declared::{Declaration, Resources, Settings, Topic};
+
+/// What the cluster has. Internal topics and the copies of mirrors belong to the cluster, unless `file` names them.
+pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
+    let topics = topics(session, file).await?;
+    let listed = or_none(session.run(settings::list_groups()).await, true)?;
+    let names: SortedSet<String> =
+        listed.iter().map(ToString::to_string).chain(file.groups.keys().cloned()).collect();
+    let mut groups = own_settings(session, names.into_iter().map(Resource::Group).collect()).await?;
+    groups.retain(|_, settings| !settings.is_empty());
+    let users = or_none(session.run(users::list()).await, file.users.is_empty())?;
+    Ok(Resources {
+        topics,
+        groups,
+        users: users.into_iter().map(|(name, mechanisms)| (name, mechanisms.into_iter().collect())).collect(),
+        acls: or_none(session.run(acls::list(None)).await, file.acls.is_empty())?.into_iter().collect(),
+        quotas: or_none(session.run(quotas::list()).await, file.quotas.is_empty())?.into_iter().collect(),
+    })
+}
+
+/// A cluster without an authorizer has no ACLs, and an old one has nothing for which it lacks the API.
+fn or_none<T: Default>(listed: Result<T, ClientError>, is_optional: bool) -> Result<T, ClientError> {
+    let is_absent = |code| {
+        [ErrorCode::SecurityDisabled, ErrorCode::UnsupportedVersion].iter().any(|it| it.code() == code)
+    };
+    match listed {
+        Err(ClientError::Unsupported { .. }) if is_optional => Ok(T::default()),
+        Err(ClientError::Refused { code, .. }) if is_optional && is_absent(code) => Ok(T::default()),
+        other => other,
+    }
+}
+
+async fn topics(session: &mut Session, file: &Declaration) -> Result<SortedMap<String, Topic>, ClientError> {
+    let (answer, storage) = (session.metadata(None).await?, session.storage(None).await?);
+    // The metadata lists both the old and the new replicas of a partition that moves.
+    let moving = SortedMap::from_iter(or_none(session.run(moves::list(TIMEOUT_MS)).await, true)?);
+    let mut topics = SortedMap::new();
+    for topic in &answer.topics {
+        let name = topic_name(topic);
+        if (topic.is_internal || storage.mirror(&name).is_some()) && !file.topics.contains_key(&name) {
+            continue;
+        }
+        let mut counts = topic.partitions.iter().map(|it| {
+            let moved =
+                (!moving.is_empty()).then(|| moving.get(&(name.clone(), it.partition_index))).flatten();
+            moved.map_or(&it.replica_nodes, |it| &it.after).len()
+        });
+        let replicas =
+            counts.next().filter(|first| counts.all(|it| it == *first)).and_then(|it| it.try_into().ok());
+        topics.insert(
+            name,
+            Topic { partitions: topic.partitions.len().try_into().ok(), replicas, settings: Settings::new() },
+        );
+    }
+    let mut settings = own_settings(session, topics.keys().cloned().map(Resource::Topic).collect()).await?;
+    topics.retain(|name, topic| settings.remove(name).map(|found| topic.settings = found).is_some());
+    Ok(topics)
+}
+
+/// The settings that are set at each of some topics, or of some groups. A topic that was just deleted is left out.
+async fn own_settings(
+    session: &mut Session,
+    resources: Vec<Resource>,
+) -> Result<SortedMap<String, Settings>, ClientError> {
+    let mut all = SortedMap::new();
+    for resources in resources.chunks(REQUEST_TOPICS_MAX) {
+        for outcome in
+            session.run(settings::describe_each(Recipient::AnyBroker, resources, None, false)).await?
+        {
+            let (name, found) = match outcome {
+                Err(refusal) if refusal.code == ErrorCode::UnknownTopicOrPartition.code() => continue,
+                other => other?,
+            };
+            // A move sets its throttles, and removes them again.
+            let own = found.iter().filter(|it| {
+                it.config_source == resources[0].source() && !it.name.ends_with(".throttled.replicas")
+            });
+            all.insert(
+                name,
+                own.filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string()))).collect(),
+            );
+        }
+    }
+    Ok(all)
+}

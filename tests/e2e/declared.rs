@@ -1,0 +1,76 @@
+//! `ringlog plan`, `apply` and `export` against a real broker.
+#![expect(clippy::disallowed_methods, reason = "the tests write the files that the commands read")]
+
+use crate::broker::TestDir;
+use crate::commands::Cluster;
+use serde_json::json;
+
+fn cluster(name: &str) -> Cluster {
+    Cluster::start_in(TestDir::new(name), &|launch| {
+        launch
+            .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+            .set("super.users", "User:ANONYMOUS")
+    })
+}
+
+/// Writes a file as Windows saves it, and returns its path.
+fn save(folder: &TestDir, text: &str) -> String {
+    let path = folder.0.join("cluster.toml");
+    std::fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).expect("it can be written");
+    path.display().to_string()
+}
+
+fn guide() -> String {
+    let text =
+        include_str!("../../docs/apply.md").split("```toml\n").nth(1).and_then(|it| it.split("```").next());
+    text.expect("the guide has a file")
+        .replace("password-variable = \"ALICE_PASSWORD\"", "password-file = \"passwords/alice\"")
+}
+
+#[test]
+fn the_file_of_the_guide_is_applied_once_and_its_export_makes_the_same_cluster() {
+    let (folder, first, second) =
+        (TestDir::new("declared-files"), cluster("declared-first"), cluster("declared-second"));
+    let file = save(&folder, &guide());
+    assert!(first.refused(&format!("apply {file}")).contains("cluster.toml:13: the password of alice"));
+    assert_eq!(first.expect("topic list", ""), "no topics\n");
+    std::fs::create_dir(folder.0.join("passwords")).expect("a folder");
+    ringlog_rt::write_private_file(&folder.0.join("passwords/alice"), b"secret\n").expect("a file");
+    assert!(first.refused(&format!("plan {file} --check")).contains("differs"));
+    assert_eq!(first.json(&format!("apply {file}"))["applied"], 6);
+    assert_eq!(first.json(&format!("apply {file}"))["applied"], 0);
+    assert_eq!(first.json(&format!("apply {file} --passwords"))["applied"], 1);
+
+    let exported = first.expect("export", "");
+    second.expect(&format!("apply {}", save(&folder, &exported)), "");
+    assert_eq!(second.json(&format!("plan {file} --check")), json!({ "changes": [], "deletions": [] }));
+    assert_eq!(second.expect("export", ""), exported);
+    assert_eq!(second.json(&format!("apply {} --delete", save(&folder, "")))["applied"], 6);
+    assert!(!second.expect("export", "").contains("[["));
+}
+
+#[test]
+fn no_record_is_lost_without_the_flag_and_a_refused_file_changes_nothing() {
+    let (folder, cluster) = (TestDir::new("declared-loss-files"), cluster("declared-loss"));
+    for topic in ["kept", "other"] {
+        cluster.expect(&format!("topic create {topic} --set retention.ms=-1"), "");
+        cluster.expect(&format!("produce {topic}"), "a\nb\n");
+    }
+    let before = cluster.expect("export", "");
+    let with = |setting: &str| {
+        save(&folder, &format!("[[topic]]\nname = 'new'\n[[topic]]\nname = 'kept'\nsettings.{setting}"))
+    };
+    let refusal = cluster.refused(&format!("apply {}", with("cleanup.policy = 'never'")));
+    assert!(refusal.contains("cluster.toml:3: ") && refusal.contains("INVALID_CONFIG"), "{refusal}");
+    let refusal = cluster.refused(&format!("apply {}", with("retention.ms = 1")));
+    assert!(refusal.contains("needs --delete"), "{refusal}");
+    cluster.expect(&format!("apply {} --delete --dry-run", with("retention.ms = 1")), "");
+    assert_eq!(cluster.expect("export", ""), before);
+
+    let applied = cluster.json(&format!("apply {}", with("retention.ms = -1")));
+    assert!(
+        applied["deletions"][0]["details"].as_str().is_some_and(|it| it.contains("2 records")),
+        "{applied}"
+    );
+    assert_eq!(cluster.json("topic list")["topics"].as_array().map(Vec::len), Some(3));
+}
