@@ -213,7 +213,7 @@ async function testProducing() {
   await confirm("Produce", "is a tombstone");
   await shows("2 messages.");
   assert.deepEqual((await exported("csv")).replace(/\d{4}-[^,]+Z/g, "TIME").split("\r\n"), [
-    "topic,partition,offset,time,key,value,headers",
+    "\ufefftopic,partition,offset,time,key,value,headers",
     `"payments",0,0,TIME,"foobar","'=1+1 ""<b>x</b>""","[{""name"":""trace"",""value"":""a=b""}]"`,
     '"payments",2,0,TIME,,,', "",
   ]);
@@ -427,6 +427,24 @@ async function testGroups() {
   await page.getByRole("table", { name: "Slowest requests" }).getByText("Produce").first().waitFor();
 }
 
+async function testValuesAsWritten() {
+  const value = '{"b":19.90,"1":1e400,"a":["x, \\"y\\": {",{ }]}';
+  for (const key of ["truck-7", "truck-70"]) {
+    await page.evaluate(async (body) => {
+      const { change } = await import(new URL("data.js", document.querySelector("script[type=module]").src));
+      await change("produce", body);
+    }, { topic: "payments", key, value, partition: 0, headers: [] });
+  }
+  await menu("Topics");
+  await link("payments").click();
+  await page.getByLabel("Key contains").fill("truck-7");
+  await page.getByLabel("Whole key").check();
+  await shows("1 message in");
+  await page.locator("details.message summary").click();
+  const shown = await page.locator("details.message pre").first().textContent();
+  assert.equal(shown, '{\n  "b": 19.90,\n  "1": 1e400,\n  "a": [\n    "x, \\"y\\": {",\n    { }\n  ]\n}');
+}
+
 async function testDeletion() {
   await menu("Topics");
   await link("payments").click();
@@ -434,6 +452,14 @@ async function testDeletion() {
   await button("Cancel").click();
   await button("Delete topic").click();
   await dialog().getByText("Delete the topic payments with 3 partitions.").waitFor();
+  // The second click of a double click confirms nothing, however late it comes.
+  const confirmation = dialog().getByRole("button", { name: "Delete topic" });
+  await confirmation.click({ trial: true });
+  const isBusy = await confirmation.evaluate((it) => {
+    it.dispatchEvent(new MouseEvent("click", { detail: 2 }));
+    return it.disabled;
+  });
+  assert.equal(isBusy, false);
   await dialog().getByRole("button", { name: "Delete topic" }).click();
   await heading("Topics");
   await link("payments").waitFor({ state: "detached" });
@@ -482,7 +508,7 @@ async function testSizes() {
 for (const test of [
   testOverview, testBroker, testTopics, testMessages, testTopic, testSearch, testFormats, testProducing, testAccess,
   testQuotas, testHeldBack, testHistory, testFindings, testSizes, testQueue, testStreamsGroups, testGroups,
-  testStore, testCopy, testRemovals, testDeletion,
+  testStore, testCopy, testRemovals, testValuesAsWritten, testDeletion,
   testKeyboard,
 ]) {
   console.log(`   ${test.name}`);

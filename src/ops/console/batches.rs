@@ -148,6 +148,8 @@ pub(crate) struct Wanted<'a> {
     pub(crate) to: i64,
     /// If set, only records whose key contains this text are wanted.
     pub(crate) key: Option<&'a str>,
+    /// The key must be exactly that text.
+    pub(crate) is_whole_key: bool,
     /// If set, only records whose value contains this text are wanted.
     pub(crate) value: Option<&'a str>,
     /// Maximum number of messages, taken from either the end or the start of the range.
@@ -221,6 +223,9 @@ pub(crate) fn decode(
             continue;
         }
         let (effort, visited) = search.visit(batch, decoder.is_some(), &mut |record, found| {
+            if wanted.is_whole_key && wanted.key.is_some_and(|key| record.key != Some(key.as_bytes())) {
+                return;
+            }
             if wanted.is_export && is_aborted
                 || decoder.as_mut().is_some_and(|it| !wanted.includes(record, found, it, &mut decoded))
             {
@@ -277,6 +282,7 @@ fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
         "key": part(RecordPart::Key, record.key, key_bytes, &meanings[0]),
         "value": part(RecordPart::Value, record.value, value_bytes, &meanings[1]),
         "headers": headers(record.headers),
+        "more_headers": record.headers.skip(HEADERS_MAX).count(),
     })
 }
 
@@ -356,6 +362,7 @@ mod tests {
         from: 0,
         to: i64::MAX,
         key: None,
+        is_whole_key: false,
         value: None,
         limit: 100_000,
         newest: false,
@@ -390,6 +397,7 @@ mod tests {
         };
         assert_eq!(offsets(WANTED), [10, 11, 12]);
         assert_eq!(offsets(Wanted { key: Some("apple"), ..WANTED }), [10, 12]);
+        assert_eq!(offsets(Wanted { key: Some("apple"), is_whole_key: true, ..WANTED }), [10]);
         assert_eq!(offsets(Wanted { key: Some("pine"), value: Some("}"), ..WANTED }), [12]);
         assert_eq!(offsets(Wanted { value: Some("apple"), ..WANTED }), [0; 0]);
         assert_eq!(offsets(Wanted { from: 11, to: 12, ..WANTED }), [11]);

@@ -7,6 +7,7 @@ use ringlog_admin::contents::{Contents, Cut};
 use ringlog_admin::partitions::Isolation::ReadUncommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_admin::settings::{Resource, alter, describe_topics};
+use ringlog_admin::units::plain_value;
 use ringlog_admin::{CoordinatorType, Place, groups, retention, topics};
 use ringlog_base::plural;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
@@ -42,14 +43,24 @@ pub(crate) fn number<T: TryFrom<i64>>(body: &Value, field: &str) -> Result<Optio
 }
 
 /// Reads the setting names and values from a request body. A null value resets a setting to its default.
-fn settings_in(body: &Value) -> Result<Vec<(&str, Option<&str>)>, Problem> {
-    let parse = |(name, value): (&'_ String, &'_ Value)| match value {
-        Value::Null | Value::String(_) => Ok(()),
-        _ => Err(Problem::Request(format!("The value of {name} must be a text or null."))),
-    };
-    let fields = || body["settings"].as_object().into_iter().flatten();
-    fields().try_for_each(parse)?;
-    Ok(fields().map(|(name, value)| (name.as_str(), value.as_str())).collect())
+fn settings_in(body: &Value) -> Result<Vec<(&str, Option<String>)>, Problem> {
+    let mut settings = Vec::new();
+    for (name, value) in body["settings"].as_object().into_iter().flatten() {
+        let value = match value {
+            Value::Null => Ok(None),
+            Value::String(text) => plain_value(name, text).map(Some),
+            _ => Err("must be a text or null".to_owned()),
+        };
+        settings.push((
+            name.as_str(),
+            value.map_err(|why| Problem::Request(format!("The value of {name}: {why}.")))?,
+        ));
+    }
+    Ok(settings)
+}
+
+fn borrowed<'a>(settings: &'a [(&str, Option<String>)]) -> Vec<(&'a str, Option<&'a str>)> {
+    settings.iter().map(|(name, value)| (*name, value.as_deref())).collect()
 }
 
 /// Creates a topic from `{"name", "partitions", "replicas", "settings": {NAME: VALUE}}`. Missing numbers take the
@@ -58,6 +69,7 @@ pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     let is_preview = is_preview(body)?;
     let name = text(body, "name")?;
     let set = settings_in(body)?;
+    let set = borrowed(&set);
     let (partitions, replicas) =
         (number(body, "partitions")?.unwrap_or(-1), number(body, "replicas")?.unwrap_or(-1));
     let topic = topics::new_topic(name, partitions, replicas, &set);
@@ -76,6 +88,7 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
     let is_preview = is_preview(body)?;
     let topic = text(body, "topic")?;
     let wanted = settings_in(body)?;
+    let wanted = borrowed(&wanted);
     if wanted.is_empty() {
         return Err(Problem::Request("No setting was changed.".to_owned()));
     }
@@ -137,7 +150,7 @@ fn contents(cluster: &Cluster<'_>, topic: &MetadataResponseTopic, cut: Cut<'_>) 
     Ok(contents)
 }
 
-/// Deletes a topic. The body is `{"topic"}`.
+/// Deletes a topic. The body is `{"topic", "id"}`. The `id` is optional, and is that of the preview.
 pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let name = text(body, "topic")?;
@@ -145,6 +158,12 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     if topic.is_internal {
         return Err(Problem::Request(format!(
             "The cluster keeps its own state in {name}. The console doesn't delete it."
+        )));
+    }
+    let id = topic.topic_id.to_string();
+    if body["id"].as_str().is_some_and(|seen| seen != id) {
+        return Err(Problem::Request(format!(
+            "{name} was deleted and created again since the preview. Nothing was deleted."
         )));
     }
     let (contents, names) = (contents(cluster, &topic, Cut::End)?, [name.to_owned()]);
@@ -156,13 +175,16 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     let steps = [
         format!("Delete the topic {name} with {}.", plural(partitions, "partition")),
         format!("Delete its records on all brokers, {records}: {sizes}. They can't be restored."),
+        "Delete the offsets that any group has committed in it.".to_owned(),
     ];
     if !is_preview {
         for deleted in cluster.run(topics::delete(&names, TIMEOUT_MS))? {
             deleted?;
         }
     }
-    Ok(report(is_preview, &steps))
+    let mut result = report(is_preview, &steps);
+    result["id"] = id.into();
+    Ok(result)
 }
 
 /// Sets a group's offsets. A preview takes `{"group", "topic", "to": "earliest" | "latest" | "time" | "offset", "at"}`
@@ -193,7 +215,7 @@ pub(crate) fn set_offsets(cluster: &Cluster<'_>, body: &Value) -> Result<Value, 
 fn new_offsets(cluster: &Cluster<'_>, topic: &str, body: &Value) -> Result<Offsets, Problem> {
     let topic = find(cluster, topic)?;
     let at: Option<i64> = number(body, "at")?;
-    let missing = || Problem::Request("The field at is missing.".to_owned());
+    let missing = || Problem::Request("Name the time or the offset (the field at).".to_owned());
     let time = if body["to"] == "time" { at.ok_or_else(missing)? } else { LATEST };
     let [starts, ends, at_time] = offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST, time])?;
     match body["to"].as_str() {

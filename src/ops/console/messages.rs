@@ -144,7 +144,17 @@ fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
     let limit =
         limit.unwrap_or(MESSAGES_DEFAULT).clamp(1, if is_export { EXPORTED_MAX } else { MESSAGES_MAX });
     let newest = query.get("from").is_none_or(|from| from == "newest");
-    Ok(Wanted { topic: query.required("topic")?, key, value, limit, newest, is_export, ..Wanted::default() })
+    let is_whole_key = query.get("whole_key") == Some("true");
+    Ok(Wanted {
+        topic: query.required("topic")?,
+        key,
+        is_whole_key,
+        value,
+        limit,
+        newest,
+        is_export,
+        ..Wanted::default()
+    })
 }
 
 /// Reserves the memory for decoding a partition's batches.

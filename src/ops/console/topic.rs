@@ -39,7 +39,7 @@ pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> SortedMap<i32, Vec<Pla
 /// Looks up the offsets for several timestamps at the same time. A partition without a matching offset is left out.
 ///
 /// # Errors
-/// The offsets of a partition with a leader aren't known.
+/// The offsets of a partition aren't known.
 pub(crate) fn offsets<const N: usize>(
     cluster: &Cluster<'_>,
     topic: &MetadataResponseTopic,
@@ -50,7 +50,7 @@ pub(crate) fn offsets<const N: usize>(
     problem.map_or(Ok(found), Err)
 }
 
-/// Like `offsets`, but also leaves out partitions whose leader doesn't answer, and reports that as a problem.
+/// Like `offsets`, but leaves out partitions without a leader that answers, and reports that as a problem.
 pub(crate) fn known_offsets<const N: usize>(
     cluster: &Cluster<'_>,
     topic: &MetadataResponseTopic,
@@ -63,7 +63,12 @@ pub(crate) fn known_offsets<const N: usize>(
             leaders.iter().map(|(id, places)| partitions::offsets(*id, places, timestamp, isolation)),
         );
     }
-    Ok(collect_offsets(leaders.len(), cluster.run_all(&operations)?))
+    let (found, problem) = collect_offsets(leaders.len(), cluster.run_all(&operations)?);
+    let offline = topic.partitions.iter().find(|partition| partition.leader_id < 0);
+    let offline = offline.map(|it| {
+        Problem::Request(format!("Partition {} has no leader, so it can't be read.", it.partition_index))
+    });
+    Ok((found, problem.or(offline)))
 }
 
 /// Merges the answers of this many leaders. They are ordered by the timestamp that was looked up, and then by leader.

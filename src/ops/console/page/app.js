@@ -33,9 +33,18 @@ nav.append(...links.map(([, link]) => link));
 
 let shown = 0;
 
+function decoded(word) {
+  try {
+    return decodeURIComponent(word);
+  } catch {
+    return word;
+  }
+}
+
 function show() {
   if (!location.hash.startsWith("#/") && location.hash !== "") return;
-  const words = location.hash.slice(2).split("/").map(decodeURIComponent);
+  const words = location.hash.slice(2).split("/").map(decoded);
+  document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
   const [title, page, parent = words[0]] = PAGES.get(words[0]) ?? PAGES.get("");
   const number = (shown += 1);
   for (const [name, link] of links) {

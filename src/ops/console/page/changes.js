@@ -1,6 +1,6 @@
 // Changes. Each is first previewed by the broker, and made only after a look at what exactly will happen.
 import { change } from "./data.js";
-import { h, labelled, select, setText } from "./dom.js";
+import { h, labelled, select, setText, TIME_LABEL } from "./dom.js";
 
 export function open(title, content) {
   const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), content);
@@ -30,6 +30,9 @@ export async function attempt(dialog, run) {
 
 export const problemLine = () => h("p", { class: "problem bad", role: "alert" });
 
+// A preview opens under the pointer, so its button ignores the rest of a double click or a double tap.
+const ARMING_MS = 600;
+
 // Shows the steps of a change. `final` turns the preview into the request that makes the change.
 async function confirm({ name, body, title, verb, keep, danger = false, done, final = (given) => given }) {
   const preview = await change(name, { ...body, preview: true });
@@ -38,10 +41,13 @@ async function confirm({ name, body, title, verb, keep, danger = false, done, fi
     dialog.close();
     await done(result);
   });
+  const tone = danger || preview.destroys ? "danger" : "primary";
+  const onclick = (event) => event.detail <= 1 && make();
+  const button = h("button", { type: "button", class: tone, disabled: true, onclick }, verb);
+  setTimeout(() => (button.disabled = false), ARMING_MS);
   const dialog = open(title, [
     h("p", {}, "This will happen:"), h("ul", { class: "steps" }, preview.steps.map((step) => h("li", {}, step))),
-    problemLine(), h("div", { class: "buttons" }, cancel(keep),
-      h("button", { type: "button", class: danger || preview.destroys ? "danger" : "primary", onclick: make }, verb)),
+    problemLine(), h("div", { class: "buttons" }, cancel(keep), button),
   ]);
 }
 
@@ -78,7 +84,7 @@ export function createTopic(done) {
       labelled("Name", h("input", { name: "name", required: true, autocomplete: "off", maxlength: 249 })),
       labelled("Partitions", h("input", { name: "partitions", type: "number", min: 1, placeholder: "Default" })),
       labelled("Replicas", h("input", { name: "replicas", type: "number", min: 1, placeholder: "Default" })),
-      labelled("Settings", h("textarea", { name: "settings", rows: 3, placeholder: "retention.ms=86400000" })),
+      labelled("Settings", h("textarea", { name: "settings", rows: 3, placeholder: "retention.ms=7d" })),
     ],
     read: (form) => ({
       name: form.get("name"), partitions: numberOrNull(form.get("partitions")),
@@ -111,7 +117,8 @@ export async function destroy(options) {
 }
 
 export function deleteTopic(topic, done) {
-  destroy({ name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", done });
+  const final = (body, preview) => ({ ...body, id: preview.id });
+  destroy({ name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", done, final });
 }
 
 export function setPaused(group, paused, done) {
@@ -157,7 +164,7 @@ const TARGETS = [
 
 export function setOffsets(group, topics, done) {
   const to = select("to", TARGETS, "earliest");
-  const time = labelled("Time", h("input", { name: "time", type: "datetime-local", step: 1 }));
+  const time = labelled(TIME_LABEL, h("input", { name: "time", type: "datetime-local", step: 1 }));
   const offset = labelled("Offset", h("input", { name: "offset", type: "number", min: 0 }));
   const update = () => {
     time.hidden = to.value !== "time";

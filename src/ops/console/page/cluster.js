@@ -34,9 +34,10 @@ const BROKERS = (controller) => [
 ];
 
 // What is wrong, in words. Nothing if all is well.
-function problems({ offline, under_replicated: under, brokers }) {
+function problems({ offline, under_replicated: under, brokers, stale }) {
   const away = brokers.filter((broker) => broker.fenced || !broker.answers).length;
   return [
+    stale && "There is no active controller, so the state of the partitions is unknown",
     offline > 0 && `${count(offline, "partition")} can't be read or written`,
     under > 0 && `${count(under, "partition")} ${under === 1 ? "lacks" : "lack"} a replica`,
     away > 0 && `${count(away, "broker")} ${away === 1 ? "isn't" : "aren't"} running`,
@@ -45,7 +46,7 @@ function problems({ offline, under_replicated: under, brokers }) {
 
 function state(cluster) {
   const found = problems(cluster);
-  const tone = cluster.offline > 0 ? "bad" : found.length > 0 ? "warn" : "good";
+  const tone = cluster.offline > 0 || cluster.stale ? "bad" : found.length > 0 ? "warn" : "good";
   const text = found.length > 0 ? `${found.join("; ")}.` : "All partitions are available and fully replicated.";
   const facts = [
     count(cluster.brokers.length, "broker"), count(cluster.topics, "topic"), count(cluster.partitions, "partition"),
@@ -81,7 +82,7 @@ export function clusterPage({ isShown, report }) {
   const groups = topList("Groups that are behind", [
     { id: "name", title: "Group", text: (row) => row.name, href: (row) => `#/group/${encodeURIComponent(row.name)}` },
     { id: "records", title: "Records", text: (row) => bounded(row.records, row.at_least, number), class: "number" },
-    { id: "time", title: "Time", text: (row) => bounded(row.ms, row.at_least, duration), class: "number" },
+    { id: "time", title: "Time", text: (row) => bounded(row.ms, row.ms_at_least, duration), class: "number" },
   ], "Loading");
 
   const charts = trafficCharts({

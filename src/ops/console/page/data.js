@@ -12,27 +12,34 @@ async function read(response) {
   return value;
 }
 
-async function send(path, options) {
+// A search may take long. Without a limit, a broker that hangs would leave its last figures on the page as current.
+const [PATIENCE, SEARCH_PATIENCE] = [15_000, 60_000];
+
+async function send(path, options, silence) {
   let response;
   try {
     response = await fetch(path, options);
   } catch {
-    throw new Error("The broker can't be reached. This page tries again.");
+    throw new Error(silence);
   }
   return read(response);
 }
 
+const load = (path, patience = PATIENCE) => send(path, { signal: AbortSignal.timeout(patience) }, "The broker doesn't answer.");
+
 export function get(name, parameters = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value !== "" && value !== null);
   const query = new URLSearchParams(given).toString();
-  return send(`/api/${name}${query && `?${query}`}`);
+  return load(`/api/${name}${query && `?${query}`}`, name === "messages" ? SEARCH_PATIENCE : PATIENCE);
 }
 
-export const getActivity = () => send("/activity");
+export const getActivity = () => load("/activity");
 
 export function change(name, body) {
   const headers = { "Content-Type": "application/json" };
-  return send(`/api/change/${name}`, { method: "POST", headers, body: JSON.stringify(body) });
+  const doubt = body.preview ? "" : " The change may have been made; look before you repeat it.";
+  const options = { method: "POST", headers, body: JSON.stringify(body) };
+  return send(`/api/change/${name}`, options, `The broker doesn't answer.${doubt}`);
 }
 
 const INTERVAL = 3000;
@@ -40,14 +47,17 @@ const INTERVAL = 3000;
 // Runs a function now and then again and again, as long as its page is shown. `problem` gets the text of an error, or
 // nothing after a success.
 export function repeat(run, isShown, problem, interval = INTERVAL) {
+  let loaded = null;
   const turn = async () => {
     if (!isShown()) return;
     if (!document.hidden) {
       try {
         await run();
+        loaded = new Date();
         if (isShown()) problem("");
       } catch (error) {
-        if (isShown()) problem(error.message);
+        const age = loaded ? ` The figures are from ${loaded.toLocaleTimeString()}.` : "";
+        if (isShown()) problem(`${error.message}${age} This page tries again.`);
       }
     }
     setTimeout(turn, interval);

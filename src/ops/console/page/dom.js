@@ -184,3 +184,6 @@ function compare(a, b) {
   if (isMissing(a) || isMissing(b)) return Number(isMissing(b)) - Number(isMissing(a));
   return typeof a === "string" ? collator.compare(a, b) : a - b;
 }
+
+// Fields for a time use the zone of the browser.
+export const TIME_LABEL = `Time (${Intl.DateTimeFormat().resolvedOptions().timeZone})`;

@@ -27,9 +27,10 @@ function csvLine(topic, { partition, offset, timestamp, key, value, headers }) {
   return `${[cell(topic), partition, offset, time, cell(key), cell(value), cell(all)].join(",")}\r\n`;
 }
 
+// Without a byte order mark, Excel doesn't read UTF-8.
 const FORMATS = {
   jsonl: { head: "", line: jsonLine, type: "application/x-ndjson" },
-  csv: { head: "topic,partition,offset,time,key,value,headers\r\n", line: csvLine, type: "text/csv" },
+  csv: { head: "\ufefftopic,partition,offset,time,key,value,headers\r\n", line: csvLine, type: "text/csv" },
 };
 
 function save(name, file) {

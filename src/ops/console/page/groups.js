@@ -32,7 +32,7 @@ const GROUPS = [
   },
   {
     id: "time", title: "Time behind", value: (row) => row.lag?.ms, class: "number",
-    text: (row) => bounded(row.lag?.ms, row.lag?.at_least, duration),
+    text: (row) => bounded(row.lag?.ms, row.lag?.ms_at_least, duration),
     tone: (row) => lagTone(row.lag),
   },
 ];

@@ -1,11 +1,14 @@
 // The messages of a topic.
 import { get } from "./data.js";
-import { badge, bytes, count, h, labelled, NOTHING, number, select, setText, time } from "./dom.js";
+import { badge, bytes, count, h, labelled, NOTHING, number, select, setText, time, TIME_LABEL } from "./dom.js";
 import { exportMessages } from "./export.js";
 
 const FROM = [["newest", "Newest"], ["oldest", "Oldest"], ["offset", "From offset"], ["time", "From time"]];
 const FORMATS = [["auto", "Automatic"], ["text", "Text"], ["json", "JSON"], ["hex", "Hex"]];
 const LIVE_INTERVAL = 2000;
+
+// Deeper levels of JSON are indented no further, or the text would grow with the square of the depth.
+const DEPTH_MAX = 40;
 
 // A search that hasn't found enough pauses after this time, so that a forgotten one doesn't read the whole topic.
 const SEARCH_MS = 20_000;
@@ -31,16 +34,22 @@ function dump(hex) {
   }).join("\n");
 }
 
+// Changes only the white space. Parsing and printing would round numbers, and reorder keys.
 function indented(text) {
   try {
-    return JSON.stringify(JSON.parse(text), null, 2);
+    JSON.parse(text);
   } catch {
     return null;
   }
+  let depth = 0;
+  const lineBreak = (step) => `\n${"  ".repeat(Math.min((depth += step), DEPTH_MAX))}`;
+  return text.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") return token + lineBreak(1);
+    if (token === "}" || token === "]") return lineBreak(-1) + token;
+    if (token === ",") return token + lineBreak(0);
+    return token === ":" ? ": " : token.trim();
+  });
 }
-
-// Numbers that JavaScript can't hold exactly would change, so such a JSON text is shown as it is.
-const isExact = (text) => !/\d{16}/.test(text);
 
 function whole(data, format) {
   if (!data) return "null";
@@ -48,13 +57,13 @@ function whole(data, format) {
   const decoded = format === "text" ? null : data.decoded;
   if (!decoded && data.hex !== undefined && format === "auto") return dump(data.hex);
   const text = decoded ?? data.text ?? fromHex(data.hex);
-  return (format !== "text" && isExact(text) && indented(text)) || text;
+  return (format !== "text" && indented(text)) || text;
 }
 
-const line = (data, format) => {
+const line = (data, format, most = 300) => {
   if (!data) return "null";
   const text = format === "hex" ? data.hex ?? toHex(data.text) : data.decoded ?? data.text ?? data.hex;
-  return text.slice(0, 300).replace(/\s+/g, " ");
+  return text.slice(0, most).replace(/\s+/g, " ");
 };
 
 // The decoded key of an internal topic is too long for its column, so only the names in it are shown there.
@@ -82,7 +91,7 @@ function schema(data) {
 function isCut(data, format) {
   const isDecoded = data.decoded_bytes && !["text", "hex"].includes(format);
   if (isDecoded) return data.decoded_bytes > new TextEncoder().encode(data.decoded).length;
-  return data.bytes > (data.text?.length ?? data.hex.length / 2) * 3;
+  return data.bytes > (data.text === undefined ? data.hex.length / 2 : new TextEncoder().encode(data.text).length);
 }
 
 function content(message, format) {
@@ -91,10 +100,14 @@ function content(message, format) {
     data?.note && h("p", {}, data.note),
     h("pre", { tabindex: 0 }, whole(data, format)),
     data && isCut(data, format) && h("p", {}, "Only the beginning is shown."));
-  const header = ({ name, value }) => [h("dt", {}, name.text ?? name.hex), h("dd", {}, line(value, format))];
+  const shown = (data, text) => (data && isCut(data, format) ? `${text}… (${size(data)})` : text);
+  const header = ({ name, value }) => [
+    h("dt", {}, shown(name, name.text ?? name.hex)), h("dd", {}, shown(value, line(value, format, Infinity))),
+  ];
   return h("div", { class: "content" }, section("Value", message.value), section("Key", message.key),
     message.headers.length > 0 &&
-      h("section", {}, h("h3", {}, "Headers"), h("dl", { class: "headers" }, message.headers.flatMap(header))));
+      h("section", {}, h("h3", {}, "Headers"), h("dl", { class: "headers" }, message.headers.flatMap(header)),
+        message.more_headers > 0 && h("p", {}, `${number(message.more_headers)} more aren't shown.`)));
 }
 
 const MARKERS = { commit: "transaction committed", abort: "transaction aborted", control: "control record" };
@@ -126,7 +139,7 @@ function parameters(fields, topic) {
   if (from === "offset" && at === "") throw new Error("Enter the offset from which to read.");
   return {
     topic, from, at: ["time", "offset"].includes(from) ? at : "", partition: fields.partition.value,
-    key: fields.key.value, value: fields.value.value, limit: fields.limit.value,
+    key: fields.key.value, whole_key: fields.wholeKey.checked || "", value: fields.value.value, limit: fields.limit.value,
   };
 }
 
@@ -157,10 +170,11 @@ export function messagesView({ topic, isShown }) {
     value: h("input", { name: "value", type: "search", placeholder: "Any" }),
     limit: select("limit", [["20", "20"], ["50", "50"], ["200", "200"], ["500", "500"]], "50"),
     format: select("format", FORMATS, "auto"),
+    wholeKey: h("input", { name: "whole-key", type: "checkbox" }),
     live: h("input", { name: "live", type: "checkbox" }),
   };
   const offset = labelled("Offset", fields.offset);
-  const when = labelled("Time", fields.time);
+  const when = labelled(TIME_LABEL, fields.time);
   const list = h("div", { class: "messages" });
   const status = h("p", { class: "facts", role: "status" }, "Reading");
   const progress = h("progress", { "aria-label": "Searched", hidden: true });
@@ -243,11 +257,12 @@ export function messagesView({ topic, isShown }) {
     event.preventDefault();
     read();
   } }, labelled("Read", fields.from), offset, when, labelled("Partition", fields.partition),
-  labelled("At most", fields.limit), labelled("Key contains", fields.key), labelled("Value contains", fields.value),
+  labelled("At most", fields.limit), labelled("Key contains", fields.key),
+  h("label", { class: "check" }, fields.wholeKey, "Whole key"), labelled("Value contains", fields.value),
   labelled("Show as", fields.format), h("label", { class: "check" }, fields.live, "Live"),
   h("button", { type: "submit" }, "Read"),
   h("button", { type: "button", onclick: () => withParameters(exportMessages) }, "Export"));
-  for (const name of ["from", "partition", "limit", "live"]) fields[name].addEventListener("change", read);
+  for (const name of ["from", "partition", "limit", "wholeKey", "live"]) fields[name].addEventListener("change", read);
   fields.format.addEventListener("change", draw);
 
   let known = 0;

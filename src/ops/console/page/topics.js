@@ -5,6 +5,7 @@ import { bounded, byteRate, bytes, count, h, number, rate, setText, table } from
 
 const topicState = (topic) => {
   if (topic.error) return topic.error;
+  if (topic.stale) return "unknown";
   if (topic.offline > 0) return `${number(topic.offline)} offline`;
   return topic.under_replicated > 0 ? `${number(topic.under_replicated)} under-replicated` : "healthy";
 };
