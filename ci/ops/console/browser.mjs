@@ -429,14 +429,14 @@ async function testGroups() {
 
 async function testValuesAsWritten() {
   const value = '{"b":19.90,"1":1e400,"a":["x, \\"y\\": {",{ }]}';
-  for (const key of ["truck-7", "truck-70"]) {
-    await page.evaluate(async (body) => {
-      const { change } = await import(new URL("data.js", document.querySelector("script[type=module]").src));
-      await change("produce", body);
-    }, { topic: "payments", key, value, partition: 0, headers: [] });
-  }
-  await menu("Topics");
-  await link("payments").click();
+  await page.evaluate(async (text) => {
+    const { change } = await import("/console/data.js");
+    await change("create-topic", { name: "trucks", replicas: 1, settings: { "retention.ms": "1h" } });
+    for (const key of ["truck-7", "truck-70"]) {
+      await change("produce", { topic: "trucks", key, value: text, partition: 0, headers: [] });
+    }
+  }, value);
+  await page.goto(`${HOME}/#/topic/trucks`);
   await page.getByLabel("Key contains").fill("truck-7");
   await page.getByLabel("Whole key").check();
   await shows("1 message in");
