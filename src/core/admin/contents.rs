@@ -331,7 +331,7 @@ mod tests {
         let topic = TopicStorage { partitions: vec![stored; 2], ..TopicStorage::default() };
         let (name, mut contents) = ("t".to_owned(), Contents::default());
         contents.partitions.insert((name.clone(), 0), partition);
-        contents.learn(Answer::Storage(Storage([(name.clone(), topic)].into())));
+        contents.learn(Answer::Storage(Storage { topics: [(name.clone(), topic)].into(), is_stale: false }));
         (contents, [name])
     }
 

@@ -23,7 +23,11 @@ pub fn metadata(names: Option<&[String]>) -> Operation<MetadataResponse> {
 
 /// The topics that are tiered, or are read-only copies.
 #[derive(Default)]
-pub struct Storage(pub(crate) SortedMap<String, TopicStorage>);
+pub struct Storage {
+    pub(crate) topics: SortedMap<String, TopicStorage>,
+    /// The broker can't reach an active controller, so its metadata may be out of date.
+    pub is_stale: bool,
+}
 
 impl Storage {
     /// Says why the position in a topic of dead letters must not change here. The mirror would no longer copy it.
@@ -37,19 +41,19 @@ impl Storage {
     /// The mirror that copies a topic, until the topic is promoted.
     #[must_use]
     pub fn mirror(&self, topic: &str) -> Option<&str> {
-        self.0.get(topic)?.mirror.as_deref()
+        self.topics.get(topic)?.mirror.as_deref()
     }
 
     /// The size of a topic in the object store. `None` if the topic isn't tiered.
     #[must_use]
     pub fn bytes(&self, topic: &str) -> Option<i64> {
-        self.0.get(topic)?.partitions.iter().map(|it| it.size_bytes).reduce(i64::saturating_add)
+        self.topics.get(topic)?.partitions.iter().map(|it| it.size_bytes).reduce(i64::saturating_add)
     }
 
     /// What the object store has of a partition. `None` if the topic isn't tiered.
     #[must_use]
     pub fn partition(&self, topic: &str, index: i32) -> Option<&StoredPartition> {
-        self.0.get(topic)?.partitions.get(usize::try_from(index).ok()?)
+        self.topics.get(topic)?.partitions.get(usize::try_from(index).ok()?)
     }
 }
 
@@ -58,23 +62,9 @@ pub fn storage(name: Option<&str>) -> Operation<Storage> {
     let (api, request) =
         (api::DESCRIBE_TOPIC_STORAGE, DescribeTopicStorageRequest { name: name.map(Into::into) });
     Operation::new(api, Recipient::AnyBroker, request, |it: DescribeTopicStorageResponse, _| {
-        Ok(Storage(it.topics.into_iter().map(|topic| (topic.name.to_string(), topic)).collect()))
+        let topics = it.topics.into_iter().map(|topic| (topic.name.to_string(), topic)).collect();
+        Ok(Storage { topics, is_stale: it.is_stale })
     })
-}
-
-/// What users are told if `is_stale`.
-pub const STALE: &str = "the broker reaches no active controller, so leaders and in-sync replicas may be out of date, \
-    and partitions whose brokers have failed take no records";
-
-/// Whether a broker's metadata may be stale. Only Ringlog tells.
-pub fn is_stale() -> Operation<bool> {
-    let request = DescribeTopicStorageRequest { name: Some("".into()) };
-    Operation::new(
-        api::DESCRIBE_TOPIC_STORAGE,
-        Recipient::AnyBroker,
-        request,
-        |it: DescribeTopicStorageResponse, _| Ok(it.is_stale),
-    )
 }
 
 /// The set of operations that the user may perform on each topic (KIP-430).

@@ -99,7 +99,7 @@ pub(crate) fn cluster(
         "cluster_id": &*described.cluster_id, "controller": described.controller_id,
         "brokers": described.brokers.iter().map(broker).collect::<Vec<_>>(),
         "topics": metadata.topics.len(), "partitions": health.partitions, "offline": health.offline,
-        "under_replicated": health.under_replicated, "stale": cluster.run(topics::is_stale())?,
+        "under_replicated": health.under_replicated, "stale": cluster.run(topics::storage(Some("")))?.is_stale,
         // The console's principal lacks permissions, so lists may be incomplete.
         "restricted": is_refused,
     }))
@@ -109,7 +109,7 @@ pub(crate) fn cluster(
 pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
     let topics = all_topics(cluster)?.topics;
     let adding = Adding::of(cluster, &topics);
-    let (storage, is_stale) = (cluster.run(topics::storage(None))?, cluster.run(topics::is_stale())?);
+    let storage = cluster.run(topics::storage(None))?;
     let topic = |topic: &MetadataResponseTopic| {
         let health = Health::of(std::slice::from_ref(topic), &adding);
         let replicas = topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max();
@@ -119,7 +119,7 @@ pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
             "replicas": replicas.unwrap_or(0), "offline": health.offline, "under_replicated": health.under_replicated,
             "all_replicas": topic.partitions.iter().map(|partition| partition.replica_nodes.len()).sum::<usize>(),
             "error": error_name(topic.error_code), "store_bytes": storage.bytes(name), "mirror": storage.mirror(name),
-            "stale": is_stale,
+            "stale": storage.is_stale,
         })
     };
     Ok(json!({ "topics": topics.iter().map(topic).collect::<Vec<_>>() }))

@@ -1,4 +1,4 @@
-//! `ringlog cluster health`: what is wrong with a cluster, and how many further failures it bears.
+//! `ringlog cluster health`: what is wrong with a cluster, and how many more failures it can tolerate.
 
 use super::advice::explain;
 use super::contents::{partitions_of, topic_name};
@@ -6,10 +6,11 @@ use super::doctor::gather;
 use super::report::{Cell, Report, Table};
 use super::session::Session;
 use super::{maintenance, stopping};
-use ringlog_admin::{Place, cluster, quorum, topics};
+use ringlog_admin::topics::Storage;
+use ringlog_admin::{Place, cluster, quorum};
 use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_client::ClientError;
-use ringlog_diagnosis::{Facts, Margin, broker_margin, voter_margin};
+use ringlog_diagnosis::{Facts, broker_margin, voter_margin};
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
 use std::time::Duration;
@@ -17,26 +18,40 @@ use std::time::Duration;
 /// The time that a leader gets to open a log.
 const OPENING_TIME: Duration = Duration::from_secs(2);
 
-/// The time that the voters get to elect an active controller. Without one, a request that fails won't succeed later.
+/// How long to wait for an election. It is also the timeout of requests while there is no active controller.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 /// The time that the active controller gets to answer.
 const CONTROLLER_TIME: Duration = Duration::from_secs(10);
 
+/// The problem that a command reports if the metadata is stale.
+pub(crate) fn staleness(storage: &Storage) -> Option<String> {
+    let text = "the broker reaches no active controller, so leaders and in-sync replicas may be out of date, \
+        and partitions whose brokers have failed take no records";
+    storage.is_stale.then(|| text.to_owned())
+}
+
 impl Session {
-    /// The problem to report if the metadata may be stale. Further requests then get little time.
-    pub(crate) async fn staleness(&mut self) -> Result<Option<String>, ClientError> {
+    /// Like `storage`, but waits briefly for an election. If the metadata stays stale, later requests get a short timeout.
+    pub(crate) async fn storage_after_election(
+        &mut self,
+        topic: Option<&str>,
+    ) -> Result<Storage, ClientError> {
         let until = self.world.mono() + ELECTION_TIME;
-        loop {
-            match self.run(topics::is_stale()).await {
-                Ok(false) | Err(ClientError::Unsupported { .. }) => return Ok(None),
-                Ok(true) if self.is_before(until) => self.pause().await,
-                Ok(true) => break,
-                Err(error) => return Err(error),
-            }
+        let mut storage = self.storage(topic).await?;
+        while storage.is_stale && self.is_before(until) {
+            self.pause().await;
+            storage = self.storage(topic).await?;
         }
-        self.limit_calls(ELECTION_TIME);
-        Ok(Some(topics::STALE.to_owned()))
+        if storage.is_stale {
+            self.limit_calls(ELECTION_TIME);
+        }
+        Ok(storage)
+    }
+
+    /// For commands that need no topic's storage. No topic has an empty name.
+    pub(crate) async fn staleness(&mut self) -> Result<Option<String>, ClientError> {
+        Ok(staleness(&self.storage_after_election(Some("")).await?))
     }
 }
 
@@ -64,16 +79,16 @@ pub(crate) async fn run(session: &mut Session) -> Result<Report, ClientError> {
     let modes = maintenance::modes(session).await?;
     let maintained: Vec<i32> =
         modes.into_iter().filter(|(_, mode)| *mode == Some(true)).map(|(id, _)| id).collect();
-    let [of_brokers, of_voters] =
-        match if is_stale { Err(None) } else { margins(session, &answer).await.map_err(Some) } {
-            Ok(margins) => margins.map(|it| it.ok_or_else(String::new)),
-            Err(error) => {
-                let why = error.as_ref().map_or_else(|| "there is no active controller".to_owned(), explain);
-                let is_outage = error.is_some_and(|it| !is_withheld(&it));
-                problems.extend(is_outage.then(|| why.clone()));
-                [Err(why.clone()), Err(why)]
-            }
-        };
+    let unknown = |why: &str| [margin_cell(None, why), margin_cell(None, why)];
+    let [of_brokers, of_voters] = if is_stale {
+        unknown("there is no active controller")
+    } else {
+        margin_cells(session, &answer).await.unwrap_or_else(|error| {
+            let why = explain(&error);
+            problems.extend((!is_withheld(&error)).then(|| why.clone()));
+            unknown(&why)
+        })
+    };
     let report = Report::default()
         .fact("cluster", answer.cluster_id.as_deref())
         .fact("healthy", problems.is_empty())
@@ -81,15 +96,15 @@ pub(crate) async fn run(session: &mut Session) -> Result<Report, ClientError> {
         .fact("in maintenance", &maintained[..])
         .fact("topics", answer.topics.len())
         .fact("partitions", partitions)
-        .fact("brokers that may fail", margin_cell(of_brokers))
-        .fact("voters that may fail", margin_cell(of_voters));
+        .fact("brokers that may fail", of_brokers)
+        .fact("voters that may fail", of_voters);
     Ok(Report {
         problems,
         ..if is_stale && unhealthy.rows.is_empty() { report } else { report.table(unhealthy) }
     })
 }
 
-/// Missing rights, and a cluster with ZooKeeper, say nothing about the health.
+/// Whether the error means missing rights or a cluster with ZooKeeper. Neither makes a cluster unhealthy.
 fn is_withheld(error: &ClientError) -> bool {
     let codes = [
         ErrorCode::ClusterAuthorizationFailed,
@@ -102,23 +117,22 @@ fn is_withheld(error: &ClientError) -> bool {
     }
 }
 
-fn margin_cell(margin: Result<Margin, String>) -> Cell {
-    let (failures, limit) = margin.map_or_else(|why| (None, why), |it| (Some(it.failures), it.limit));
+fn margin_cell(failures: Option<usize>, limit: &str) -> Cell {
     let number = failures.map_or_else(|| "unknown".to_owned(), |it| it.to_string());
     Cell::Formatted(format!("{number}: {limit}"), serde_json::json!({ "count": failures, "limit": limit }))
 }
 
-async fn margins(
-    session: &mut Session,
-    answer: &MetadataResponse,
-) -> Result<[Option<Margin>; 2], ClientError> {
+/// How many brokers and how many voters may fail.
+async fn margin_cells(session: &mut Session, answer: &MetadataResponse) -> Result<[Cell; 2], ClientError> {
     session.limit_calls(CONTROLLER_TIME);
     let ((quorum, _), mut facts) = (session.run(quorum::describe()).await?, Facts::default());
     gather::layout(session, answer, &mut facts).await;
     let asked = session.any_broker_id().await?;
     gather::settings(session, asked, &Vec::from_iter(&answer.topics), &mut facts).await?;
     let working = stopping::working_voters(&mut facts, &quorum, None);
-    Ok([broker_margin(&facts.layout, &working), voter_margin(&facts.layout, &working)])
+    let margins = [broker_margin(&facts.layout, &working), voter_margin(&facts.layout, &working)];
+    Ok(margins
+        .map(|it| it.map_or_else(|| margin_cell(None, ""), |it| margin_cell(Some(it.failures), &it.limit))))
 }
 
 /// The partitions whose leader reports no log, as while it waits for a missing file. Brokers that don't answer are left out.

@@ -3,6 +3,7 @@
 use super::advice::explain;
 use super::confirm::TopicConfirmFlags;
 use super::deletion::{self, DeleteRecords, DeleteTopics};
+use super::health::staleness;
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
@@ -113,13 +114,9 @@ pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result
 }
 
 async fn list(session: &mut Session, internal: bool) -> Result<Report, ClientError> {
-    let problems = Vec::from_iter(session.staleness().await?);
-    let answer = session.metadata(None).await?;
-    let mut table = topics_table(&answer.topics, &session.storage(None).await?, internal);
-    if !problems.is_empty() {
-        table.rows.iter_mut().for_each(|row| row[3..5].fill(Cell::Missing));
-    }
-    Ok(Report { problems, ..Report::default() }.table(table))
+    let storage = session.storage_after_election(None).await?;
+    let table = topics_table(&session.metadata(None).await?.topics, &storage, internal);
+    Ok(Report { problems: Vec::from_iter(staleness(&storage)), ..Report::default() }.table(table))
 }
 
 fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: bool) -> Table {
@@ -139,8 +136,8 @@ fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: b
             name.into(),
             topic.partitions.len().into(),
             topic.partitions.first().map(|partition| partition.replica_nodes.len()).into(),
-            under_replicated.into(),
-            offline.into(),
+            (!storage.is_stale).then_some(under_replicated).into(),
+            (!storage.is_stale).then_some(offline).into(),
             storage.bytes(name).map(Cell::Bytes).into(),
             storage.mirror(name).into(),
         ]);
@@ -149,12 +146,13 @@ fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: b
 }
 
 pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
-    let mut problems = Vec::from_iter(session.staleness().await?);
+    let storage = session.storage_after_election(Some(name)).await?;
+    let mut problems = Vec::from_iter(staleness(&storage));
     let topic = session.topic(name).await?;
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
     let (mut starts, mut ends) = (SortedMap::new(), SortedMap::new());
-    let (storage, mut local_starts) = (session.storage(Some(name)).await?, SortedMap::new());
+    let mut local_starts = SortedMap::new();
     let local = storage.bytes(name).map(|_| (EARLIEST_LOCAL, &mut local_starts));
     for (timestamp, found) in [(EARLIEST, &mut starts), (LATEST, &mut ends)].into_iter().chain(local) {
         let outcome = session.gather_offsets(&places, timestamp, Isolation::ReadUncommitted, found).await;
