@@ -12,6 +12,9 @@ use ringlog_wire::generated::{
 /// Whose quotas are meant: a name for each type that the entity has, or `None` for the default of the type.
 pub type Entity = SortedMap<String, Option<String>>;
 
+/// The types of an entity's parts.
+pub const ENTITY_TYPES: [&str; 3] = ["user", "client-id", "ip"];
+
 pub type Quotas = SortedMap<String, f64>;
 
 /// Each entity with its quotas.

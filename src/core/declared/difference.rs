@@ -38,7 +38,7 @@ pub enum Change {
 pub struct Plan {
     /// What the file asks for.
     pub changes: Vec<Lined<Change>>,
-    /// What removes the things that the file doesn't have.
+    /// The changes that remove whatever the file doesn't list.
     pub deletions: Vec<Change>,
 }
 
@@ -97,7 +97,7 @@ fn entity_text(entity: &Entity) -> String {
     format!("quotas of {}", Vec::from_iter(parts).join(" and "))
 }
 
-/// Whether two texts are the same value. Brokers tidy numbers, truth values and lists.
+/// Whether two texts are the same value. Brokers normalize numbers, booleans and lists.
 fn is_same(one: &String, other: &String) -> bool {
     let is_same_word = |one: &str, other: &str| match (one.parse::<i128>(), other.parse::<i128>()) {
         (Ok(one), Ok(other)) => one == other,
@@ -140,7 +140,7 @@ struct Planner<'a> {
 /// Compares a file with a cluster. A password can't be compared, so only missing ones are set, or all with `sets_passwords`.
 ///
 /// # Errors
-/// What the file asks for and no cluster can do.
+/// The entries that are invalid, or that ask for an impossible change.
 pub fn plan(file: &Declaration, cluster: &Resources, sets_passwords: bool) -> Result<Plan, Vec<Mistake>> {
     let mut planner = Planner { file, cluster, plan: Plan::default(), mistakes: Vec::new() };
     planner.topics();
@@ -260,7 +260,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Deny ACLs are added first and removed last, so that nobody has more rights in between than before or afterwards.
+    /// Deny ACLs are added first and removed last, so that nobody gains access while the changes are applied.
     fn acls(&mut self) {
         let (has, mut wanted) = (&self.cluster.acls, SortedMap::new());
         for &Lined { line, value: ref acl } in &self.file.acls {

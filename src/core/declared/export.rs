@@ -6,7 +6,7 @@ use ringlog_base::SortedMap;
 use std::fmt::Write as _;
 use toml::Value;
 
-/// The file for these resources. No broker tells a password, so each user's is expected in a file of the folder `passwords`.
+/// Passwords can't be read back, so each user's entry points to `passwords/NAME`.
 #[must_use]
 pub fn export(resources: &Resources) -> String {
     let mut out = "# For `ringlog plan` and `ringlog apply`.\n".to_owned();
@@ -66,7 +66,7 @@ fn write_table<'a>(out: &mut String, kind: &str, values: impl IntoIterator<Item 
     values.into_iter().for_each(|(key, value)| _ = writeln!(out, "{key} = {value}"));
 }
 
-/// The names are quoted, because one may be the beginning of another.
+/// The names are quoted, because TOML rejects `a.b` beside `a.b.c` otherwise.
 fn write_settings(out: &mut String, table: &str, settings: &Settings) {
     for (name, text) in settings {
         let number = text.parse::<i64>().ok().filter(|it| it.to_string() == *text);
@@ -76,7 +76,7 @@ fn write_settings(out: &mut String, table: &str, settings: &Settings) {
     }
 }
 
-/// A user's name may have any characters, and must not lead out of the folder.
+/// Percent-encodes a user's name, so that it can't escape from the folder.
 fn file_name(user: &str) -> String {
     let keeps = |byte: u8| byte.is_ascii_alphanumeric() || b"-_@".contains(&byte);
     user.bytes().map(|it| if keeps(it) { char::from(it).to_string() } else { format!("%{it:02X}") }).collect()

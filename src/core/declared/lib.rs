@@ -20,7 +20,7 @@ use ringlog_admin::acls::Acl;
 use ringlog_admin::quotas::{Entity, Quotas};
 use ringlog_base::{SortedMap, SortedSet};
 
-/// The settings that are set at a topic or group itself.
+/// A topic's or group's own settings, without inherited defaults.
 pub type Settings = SortedMap<String, String>;
 
 /// What a cluster has.
@@ -36,9 +36,9 @@ pub struct Resources {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topic {
-    /// In a file, `None` means the cluster's default for a new topic, and any number for an existing one.
+    /// If a file omits it, a new topic gets the cluster's default, and an existing topic stays as it is.
     pub partitions: Option<i32>,
-    /// As for the partitions. In a cluster, `None` means that the partitions differ.
+    /// Optional like `partitions`. For an existing topic, `None` means that its partitions have different replica counts.
     pub replicas: Option<i16>,
     pub settings: Settings,
 }
@@ -46,7 +46,7 @@ pub struct Topic {
 /// Where a user's password comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Password {
-    /// A relative path begins at the folder of the declaration.
+    /// A path, relative to the TOML file's folder.
     File(String),
     Variable(String),
 }
@@ -61,7 +61,7 @@ pub struct Lined<T> {
 /// What a file says that a cluster should have.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Declaration {
-    /// The prefixes of the topics that others create, such as Kafka Streams. They are never deleted.
+    /// Topics with these prefixes are never deleted. They belong to other programs, such as Kafka Streams.
     pub unmanaged_topics: Vec<String>,
     pub topics: SortedMap<String, Lined<Topic>>,
     pub groups: SortedMap<String, Lined<Settings>>,
@@ -72,6 +72,3 @@ pub struct Declaration {
 
 /// Why a file can't be applied.
 pub type Mistake = Lined<String>;
-
-/// The types of the parts of a quota's entity. They are also the keys in the file.
-const ENTITY_TYPES: [&str; 3] = ["user", "client-id", "ip"];

@@ -1,8 +1,8 @@
 //! Reads the text of a file.
 
-use super::{Declaration, ENTITY_TYPES, Lined, Mistake, Password, Settings, Topic};
+use super::{Declaration, Lined, Mistake, Password, Settings, Topic};
 use ringlog_admin::acls::{Acl, Pattern, code_of};
-use ringlog_admin::quotas::{Entity, Quotas};
+use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas};
 use ringlog_admin::units::plain_value;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_base::{Order, SortedMap, SortedSet};
@@ -150,7 +150,7 @@ fn topic(
     Ok((name, Topic { partitions, replicas, settings: settings(table)? }))
 }
 
-/// TOML takes the dots of `retention.ms` for nested tables, unless the name is quoted. Both spellings work.
+/// Flattens nested tables, because TOML parses an unquoted `retention.ms` as one.
 fn settings(table: Table) -> Result<Settings, String> {
     let (mut pending, mut all) = (Vec::from_iter(table), Settings::new());
     while let Some((name, value)) = pending.pop() {

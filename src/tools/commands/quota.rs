@@ -5,12 +5,9 @@ use super::session::{BrokerFlags, Session};
 use super::settings::parse_setting;
 use super::units::size_text;
 use clap::{Args, Subcommand};
-use ringlog_admin::quotas::{Entity, Quotas, alter, list, tidied};
+use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas, alter, list, tidied};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-
-/// The types of an entity's parts, in the order of the table's columns.
-const TYPES: [&str; 3] = ["user", "client-id", "ip"];
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum QuotaCommand {
@@ -73,8 +70,10 @@ impl EntityFlags {
             (&self.client_id, self.default_client_id),
             (&self.ip, self.default_ip),
         ];
-        let given =
-            TYPES.into_iter().zip(parts).filter(|(_, (name, is_default))| name.is_some() || *is_default);
+        let given = ENTITY_TYPES
+            .into_iter()
+            .zip(parts)
+            .filter(|(_, (name, is_default))| name.is_some() || *is_default);
         given.map(|(kind, (name, _))| (kind.to_owned(), name.clone())).collect()
     }
 
@@ -136,8 +135,8 @@ fn table(found: &SortedMap<Entity, Quotas>) -> Table {
     let mut table = Table::new("quotas", &["user", "client id", "ip", "quota", "value"]);
     for (entity, quotas) in found {
         for (name, value) in quotas {
-            let [user, client, ip] =
-                TYPES.map(|kind| entity.get(kind).map(|name| name.as_deref().unwrap_or("(default)")).into());
+            let [user, client, ip] = ENTITY_TYPES
+                .map(|kind| entity.get(kind).map(|name| name.as_deref().unwrap_or("(default)")).into());
             let text = value.to_string();
             let value = match text.parse::<i64>() {
                 Ok(rate) if name.ends_with("_byte_rate") => {

@@ -1,4 +1,4 @@
-//! Sends the changes of a plan to the cluster, as many in one request as the API allows.
+//! Sends a plan's changes to the cluster, in batches where the API allows it.
 
 use crate::advice::{explain, explain_refusal};
 use crate::session::Session;
@@ -6,21 +6,25 @@ use crate::topic::TIMEOUT_MS;
 use crate::{acl, placement};
 use bytes::Bytes;
 use ringlog_admin::settings::{self, Alterations};
-use ringlog_admin::{Operation, Outcome, acls, quotas, topics, users};
+use ringlog_admin::{Outcome, acls, quotas, topics, users};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_declared::{Alteration, Change, Lined, Mistake};
 use ringlog_security::sasl::ScramMechanism;
+use ringlog_wire::generated::create_topics_request::CreatableTopic;
 
 /// The most entries in one request, and the most new partitions. Apache Kafka refuses more than 10,000 records at once.
 const ENTRIES_MAX: usize = 200;
 const PARTITIONS_MAX: usize = 4000;
 
+/// The number of partitions assumed for a topic that takes the cluster's default.
+const DEFAULT_PARTITIONS_GUESS: usize = 80;
+
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
-    /// The cluster only says what it would refuse. It can't do so for ACLs and users.
+    /// Only validates the changes. The APIs for ACLs and users can't do that, so those are skipped.
     Check,
-    /// Has the passwords of the users.
+    /// Makes the changes, with these passwords by user name.
     Change(&'a SortedMap<String, String>),
 }
 
@@ -28,7 +32,7 @@ pub(super) fn entries(alterations: &[Alteration<String>]) -> Box<Alterations<'_>
     alterations.iter().map(|it| (it.name.as_str(), it.to.as_deref())).collect()
 }
 
-/// Executes changes in an order in which each finds what it needs, and the user loses rights last. Returns the refusals.
+/// Executes changes, and returns the refusals. ACLs come last, because they may take away the caller's own rights.
 pub(super) async fn execute(
     session: &mut Session,
     changes: &[Lined<Change>],
@@ -68,7 +72,7 @@ async fn in_batches(
     is_check: bool,
 ) -> Result<Vec<Mistake>, ClientError> {
     let (mut created, mut altered, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
-    // The lines, by the words with which a refusal names its subject.
+    // Maps a refusal's subject, such as "topic orders", to its line in the file.
     let mut lines = SortedMap::new();
     for Lined { line, value } in changes {
         match value {
@@ -92,17 +96,9 @@ async fn in_batches(
             _ => {}
         }
     }
-    let mut size = (0, 0);
-    let batches = created.chunk_by(|last, next| {
-        let [last, next] =
-            [last, next].map(|it| usize::try_from(it.num_partitions).unwrap_or(PARTITIONS_MAX / 50));
-        size = (size.0 + 1, size.1 + last);
-        let fits = size.0 < ENTRIES_MAX && size.1 + next <= PARTITIONS_MAX;
-        size = if fits { size } else { (0, 0) };
-        fits
-    });
-    let mut operations: Vec<Operation<Vec<Outcome<()>>>> =
-        batches.map(|it| topics::create_each(it.to_vec(), is_check, TIMEOUT_MS)).collect();
+    let mut operations = Vec::from_iter(
+        creation_batches(created).into_iter().map(|it| topics::create_each(it, is_check, TIMEOUT_MS)),
+    );
     operations.extend(altered.chunks(ENTRIES_MAX).map(|it| settings::alter_each(it, is_check)));
     let without_names = |all: Vec<Outcome<String>>| all.into_iter().map(|it| it.map(drop)).collect();
     operations
@@ -117,6 +113,25 @@ async fn in_batches(
         }
     }
     Ok(refusals)
+}
+
+/// Splits new topics into requests within `ENTRIES_MAX` and `PARTITIONS_MAX`.
+fn creation_batches(topics: Vec<CreatableTopic>) -> Vec<Vec<CreatableTopic>> {
+    let (mut batches, mut partitions): (Vec<Vec<_>>, _) = (Vec::new(), 0);
+    for topic in topics {
+        let count = usize::try_from(topic.num_partitions).unwrap_or(DEFAULT_PARTITIONS_GUESS);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < ENTRIES_MAX && partitions + count <= PARTITIONS_MAX => {
+                batch.push(topic);
+                partitions += count;
+            }
+            _ => {
+                batches.push(vec![topic]);
+                partitions = count;
+            }
+        }
+    }
+    batches
 }
 
 /// Executes a change that needs requests of its own.

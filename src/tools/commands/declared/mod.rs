@@ -1,9 +1,9 @@
-//! `ringlog plan`, `apply` and `export`. The package `declared` reads the file, and decides what changes.
+//! `ringlog plan`, `apply` and `export`. `ringlog_declared` parses the file and computes the plan; this module does the I/O.
 //!
 //! | file | duty |
 //! |---|---|
 //! | `survey` | what the cluster has |
-//! | `execute` | lets the cluster check the changes, or make them |
+//! | `execute` | validates or makes the changes |
 
 mod execute;
 mod survey;
@@ -31,7 +31,7 @@ const SETTLING_MAX: Duration = Duration::from_secs(15);
 pub struct SourceFlags {
     /// The TOML file. `ringlog export` prints one to begin with.
     file: PathBuf,
-    /// Set all passwords again. No broker tells a password, so otherwise only those of new users are set.
+    /// Set all passwords again. Passwords can't be compared, so by default only missing ones are set.
     #[arg(long)]
     passwords: bool,
     #[command(flatten)]
@@ -150,7 +150,7 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
     Ok(Proposal { file, plan, expiries })
 }
 
-/// The words of each deletion, with the amount of records for a topic.
+/// The table row of each deletion. A topic's row says how many records it has.
 async fn deletion_words(
     session: &mut Session,
     deletions: &[Change],
@@ -246,7 +246,7 @@ async fn try_apply(session: &mut Session, flags: &ApplyFlags) -> Result<Report, 
     Ok(report.fact("applied", count))
 }
 
-/// Waits until the cluster reports what the file has, so that the next command finds it. Says what still differs.
+/// Waits until the changes are visible, so that the next command sees them. On a timeout, describes what still differs.
 async fn settle(
     session: &mut Session,
     file: &Declaration,

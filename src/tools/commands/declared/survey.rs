@@ -9,7 +9,7 @@ use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_declared::{Declaration, Resources, Settings, Topic};
 
-/// What the cluster has. Internal topics and the copies of mirrors belong to the cluster, unless `file` names them.
+/// What the cluster has. Internal and mirrored topics are left out, unless `file` names them.
 pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
     let topics = topics(session, file).await?;
     let listed = or_none(session.run(settings::list_groups()).await, true)?;
@@ -27,7 +27,7 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
     })
 }
 
-/// A cluster without an authorizer has no ACLs, and an old one has nothing for which it lacks the API.
+/// With `is_optional`, treats a missing API or authorizer as an empty list.
 fn or_none<T: Default>(listed: Result<T, ClientError>, is_optional: bool) -> Result<T, ClientError> {
     let is_absent = |code| {
         [ErrorCode::SecurityDisabled, ErrorCode::UnsupportedVersion].iter().any(|it| it.code() == code)
@@ -66,7 +66,7 @@ async fn topics(session: &mut Session, file: &Declaration) -> Result<SortedMap<S
     Ok(topics)
 }
 
-/// The settings that are set at each of some topics, or of some groups. A topic that was just deleted is left out.
+/// The own settings of several topics, or of several groups. A topic that was just deleted is left out.
 async fn own_settings(
     session: &mut Session,
     resources: Vec<Resource>,
