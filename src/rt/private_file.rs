@@ -14,8 +14,8 @@ const PASSWORD_FILE_BYTES_MAX: u64 = 4096;
 
 static TAKES_PUBLIC_SECRETS: AtomicBool = AtomicBool::new(false);
 
-/// Lets this process use secrets that others can read, with a warning. The key stores of tests come from git, which gives
-/// every file that mode.
+/// Makes this process accept world-readable secrets, with a warning. Tests keep their key stores in git, and a checkout
+/// has mode 644.
 pub fn take_public_secrets() {
     TAKES_PUBLIC_SECRETS.store(true, Ordering::Relaxed);
 }

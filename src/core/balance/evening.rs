@@ -1,13 +1,13 @@
 //! Evens out one role among the brokers: holding a replica, or being the preferred leader.
 //!
-//! There are three aims, and no step for a later one harms an earlier one: each topic is spread over the brokers, the
-//! brokers have the same number of partitions, and they have the same bytes. A leader's bytes stand for its traffic,
-//! which the Kafka protocol doesn't tell.
+//! The goals, in order of priority: spread each topic over the brokers, give them the same number of partitions, and give
+//! them the same bytes. No step for one goal harms a higher one. The Kafka protocol doesn't report traffic, so a partition's
+//! size is used as a proxy for its leader's traffic.
 
 use super::{Partition, Placements};
 use ringlog_base::{Order, SortedMap, SortedSet};
 
-/// Bytes are even if no broker is further from the mean than this part of it. Closer isn't worth the copying.
+/// Bytes count as even when every broker is within 5 % of the mean. Getting closer isn't worth the copying.
 const BYTES_TOLERANCE_DIVISOR: i64 = 20;
 
 /// The number of partitions among which a move picks the best size, so that large clusters are planned quickly.
@@ -57,7 +57,7 @@ pub(crate) struct Evening<'a> {
     role: Role,
     /// Only the brokers that take part.
     holdings: SortedMap<i32, Holding>,
-    /// The partitions that have changed, and how many may.
+    /// The partitions changed so far. `limit` is their maximum number.
     changed: &'a mut SortedSet<usize>,
     limit: usize,
 }
@@ -73,7 +73,7 @@ impl<'a> Evening<'a> {
         }
         let topics: SortedSet<usize> = all.partitions.iter().map(|it| it.topic).collect();
         let mut evening = Evening { all, role, holdings, changed, limit };
-        // Each step brings an aim closer, so this ends. One may make room for a step that the racks forbade before.
+        // Every step improves a goal, so the loop terminates. A step may unblock a move that the rack rule had ruled out.
         loop {
             let spread =
                 topics.iter().fold(false, |has_moved, topic| evening.spread_topic(*topic) | has_moved);

@@ -1,10 +1,10 @@
-//! Says how many further failures a cluster bears before clients notice, for `ringlog cluster health`.
+//! Says how many more failures a cluster can tolerate before clients notice, for `ringlog cluster health`.
 
 use ringlog_base::{SortedSet, plural};
 use ringlog_metrics::layout::Layout;
 
 /// How many more nodes of a kind may fail, whichever they are.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Margin {
     pub failures: usize,
     pub limit: String,
@@ -24,8 +24,8 @@ pub fn voter_margin(layout: &Layout, working: &SortedSet<i32>) -> Option<Margin>
     })
 }
 
-/// The brokers that may fail while every partition takes records with acks=all. A new leader needs the quorum, so brokers
-/// that vote count there too.
+/// How many brokers may fail while every partition still accepts acks=all. Electing a leader needs the quorum, so its
+/// margin also applies if brokers are voters.
 #[must_use]
 pub fn broker_margin(layout: &Layout, working: &SortedSet<i32>) -> Option<Margin> {
     let of_topics = layout.topics.iter().filter_map(|topic| {

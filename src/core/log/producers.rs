@@ -49,7 +49,7 @@ struct Producer {
     open: Option<Offset>,
     /// The offset of the producer's last marker.
     marker: Option<Offset>,
-    /// The offset of its last commit marker, for the lag of groups. It isn't stored.
+    /// The offset of the producer's last commit marker, which consumer lag skips. Snapshots don't include it.
     commit_marker: Option<Offset>,
     /// The epoch of the transaction coordinator that wrote the last marker; -1 without a marker.
     coordinator_epoch: i32,

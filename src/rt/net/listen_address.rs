@@ -6,8 +6,8 @@ use std::path::Path;
 /// This file exists if the machine has IPv6.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
-/// Resolves HOST:PORT to a socket address. An empty host means all addresses of this machine. Of a name's addresses, one of
-/// IPv4 is preferred: Java's clients try no other, while the other clients try all.
+/// Resolves HOST:PORT to a socket address. An empty host means all addresses of this machine. If a name has both address
+/// families, IPv4 wins, because Java's clients try only that one.
 ///
 /// # Errors
 /// A message for the operator, which names the setting `key`.

@@ -95,8 +95,8 @@ pub fn consumer_lag(replicas: &Replicas, key: TopicPartition, committed: Offset)
     Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate, first: Some(first) })
 }
 
-/// The first offset that waits for a reader. Deleted records can't be read any more, and a consumer that commits only what
-/// it has processed stays in front of markers and aborted records.
+/// The first offset that a reader at `committed` still has to process. Skips deleted records, and also markers and aborted
+/// records, which many consumers never commit past.
 fn first_waiting(log: &ReplicaLog, committed: Offset) -> Offset {
     let (from, stable) = (committed.max(log.earliest()), log.last_stable_offset());
     if from < stable { log.producers().skip_aborted(from, stable) } else { from }
