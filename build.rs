@@ -22,7 +22,7 @@ fn main() {
 }
 
 /// The functions that a record passes through would be scattered over 30 MB of code. A lightly loaded broker would then spend
-/// a tenth of its time on translating their addresses (docs/performance.md).
+/// a tenth of its time on translating their addresses (docs/guide/performance.md).
 fn group_hot_code() {
     let variable = |name| std::env::var(name).unwrap_or_default();
     let (flags, script) = (variable("CARGO_ENCODED_RUSTFLAGS"), "perf/hot-code.ld");

@@ -55,7 +55,8 @@ static ALLOCATOR: BrokerAllocationCounter = BrokerAllocationCounter;
 const REQUESTS: usize = 800;
 const WARM_UP: usize = 100;
 
-/// Limits for the allocations of one request that is alone in its group commit; `docs/performance.md` explains them.
+/// Limits for the allocations of one request that is alone in its group commit; `docs/guide/performance.md` explains
+/// them.
 const PER_PRODUCE: u64 = 40;
 const PER_FETCH: u64 = 50;
 

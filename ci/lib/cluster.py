@@ -183,7 +183,7 @@ class Broker(Node):
 
 
 def documented_memory(settings, replicas=0):
-    """The bytes that docs/memory.md says a broker's control group needs."""
+    """The bytes that docs/guide/memory.md says a broker's control group needs."""
     return settings["memory.bytes"] * 5 // 4 + ((256 + 96 * settings["shards"]) << 20) + (16 << 10) * replicas
 
 

@@ -1,4 +1,4 @@
-# Alerts for Prometheus: add this file to `rule_files`. docs/metrics.md says what each means and what to do.
+# Alerts for Prometheus: add this file to `rule_files`. docs/reference/metrics.md says what each means and what to do.
 # If one Prometheus watches several clusters, give their targets the label `cluster`.
 groups:
   - name: ringlog

@@ -1,4 +1,4 @@
-# docs/kubernetes.md shows these values in use.
+# docs/guide/kubernetes.md shows these values in use.
 
 image:
   # The chart of a release names the published image here. For the chart in the source, build packaging/Containerfile.
@@ -24,7 +24,7 @@ config: {}
 # Environment variables of the brokers, as in a pod. A setting with a secret belongs here, with a secretKeyRef.
 env: []
 
-# The object store for tiered topics (docs/tiered-storage.md).
+# The object store for tiered topics (docs/guide/tiered-storage.md).
 remoteStorage:
   # s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. Empty: none.
   url: ""
@@ -32,10 +32,10 @@ remoteStorage:
   secret: ""
   # Name of a ServiceAccount to which the cloud gives an identity, instead of keys.
   serviceAccount: ""
-# Flags of `ringlog restore`, for `helm template --set` alone: see "Restore a cluster" in docs/kubernetes.md.
+# Flags of `ringlog restore`, for `helm template --set` alone: see "Restore a cluster" in docs/guide/kubernetes.md.
 restore: []
 
-# The pod's request and limit of memory follow from these values, by the formula of docs/memory.md. The defaults give
+# The pod's request and limit of memory follow from these values, by the formula of docs/guide/memory.md. The defaults give
 # 3 GiB.
 resources:
   # Threads that serve partitions and clients.
@@ -52,9 +52,9 @@ resources:
   cpuLimit: ""
 
 storage:
-  # The number of volumes of each broker. To change it later, see "Several volumes" in docs/kubernetes.md.
+  # The number of volumes of each broker. To change it later, see "Several volumes" in docs/guide/kubernetes.md.
   volumes: 1
-  # The size of each volume. To raise it later, see "Grow the volumes" in docs/kubernetes.md.
+  # The size of each volume. To raise it later, see "Grow the volumes" in docs/guide/kubernetes.md.
   size: 100Gi
   # Empty: the default class.
   className: ""

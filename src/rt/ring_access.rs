@@ -1,5 +1,5 @@
 //! Whether this process may use io_uring, and if not, what to change. Container runtimes forbid it by default, and the
-//! shards then run on epoll and threads (`docs/adr/0046-without-io-uring.md`).
+//! shards then run on epoll and threads (`docs/internals/design/runtime.md`).
 #![expect(clippy::disallowed_methods, reason = "/proc and the environment are read before any shard runs")]
 
 use super::ring::Ring;
@@ -42,7 +42,7 @@ impl fmt::Display for RingRefusal {
             RingRefusal::Seccomp => f.write_str(
                 "a seccomp filter forbids io_uring, as container runtimes do by default. To allow it, start the \
                  container with Ringlog's profile (`docker run --security-opt seccomp=seccomp.json`, see \
-                 docs/install.md). For a systemd service, add @aio to SystemCallFilter=",
+                 docs/guide/install.md). For a systemd service, add @aio to SystemCallFilter=",
             ),
             RingRefusal::Disabled(1) => f.write_str(
                 "this machine allows io_uring only to root and to the group in kernel.io_uring_group, because \

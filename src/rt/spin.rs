@@ -2,7 +2,7 @@
 //!
 //! Sleeping and waking up takes from 10 us to more than 100 us, depending on the machine. Spinning saves that time, but
 //! takes a whole core even at a light load, so a shard spins only as long as `spin.us` says
-//! (`docs/adr/0044-machine-use.md`).
+//! (`docs/internals/design/runtime.md`).
 //!
 //! A shard yields its processor between polls, and after each event-loop iteration during a flush (`drive`). Any thread
 //! may take the processor then, so a shard that has lost much time in this way stops both for a while.

@@ -5,8 +5,8 @@ use ringlog_wire::batch::{BatchMeta, EndMarker, Record, iter_batches, records};
 use ringlog_wire::generated::fetch_response::PartitionData;
 
 /// Returns every batch with the records that a read_committed client delivers. Markers and aborted batches deliver no
-/// records (`docs/kafka-behaviour.md`, row 72). Like a client, this function knows aborted transactions only from the
-/// response.
+/// records (`docs/internals/kafka-behaviour.md`, row 72). Like a client, this function knows aborted transactions only
+/// from the response.
 pub(super) fn committed_records(data: &PartitionData) -> Vec<(BatchMeta, Vec<Record>)> {
     let whole = data.records.as_ref().map(|records| records.0.concat()).unwrap_or_default();
     let mut aborted: Vec<_> = data.aborted_transactions.clone().unwrap_or_default();

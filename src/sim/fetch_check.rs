@@ -1,5 +1,5 @@
 //! Checks every Fetch response of every run, on its way over the network: no response may make records that exist look
-//! absent (`docs/adr/0058-not-yet.md`).
+//! absent (`docs/internals/design/replication.md`).
 
 use bytes::Bytes;
 use ringlog_admin::api::FETCH;

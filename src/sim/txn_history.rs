@@ -158,7 +158,7 @@ impl TxnHistory {
         *known = now;
     }
 
-    /// Processes the result of a fetch as clients do (`docs/kafka-behaviour.md`, row 72), skipping aborted
+    /// Processes the result of a fetch as clients do (`docs/internals/kafka-behaviour.md`, row 72), skipping aborted
     /// transactions. Returns the position of the next fetch.
     fn check_fetch(&mut self, place: i32, position: Offset, data: &PartitionData) -> Offset {
         self.check_last_stable_offset(place, data);

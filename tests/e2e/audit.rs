@@ -1,4 +1,4 @@
-//! The audit log (`docs/audit.md`).
+//! The audit log (`docs/guide/audit.md`).
 
 use crate::access::{by, is_stored, page, start};
 use crate::broker::TestDir;

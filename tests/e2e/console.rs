@@ -1,4 +1,4 @@
-//! Tests the console's JSON API (`docs/console.md`) against a real broker.
+//! Tests the console's JSON API (`docs/guide/console.md`) against a real broker.
 #![expect(clippy::disallowed_types, reason = "the test's client is a plain socket")]
 
 use crate::broker::client::{now_ms, one_record_batch};

@@ -21,8 +21,10 @@ fn save(folder: &TestDir, text: &str) -> String {
 }
 
 fn guide() -> String {
-    let text =
-        include_str!("../../docs/apply.md").split("```toml\n").nth(1).and_then(|it| it.split("```").next());
+    let text = include_str!("../../docs/guide/apply.md")
+        .split("```toml\n")
+        .nth(1)
+        .and_then(|it| it.split("```").next());
     text.expect("the guide has a file")
         .replace("password-variable = \"ALICE_PASSWORD\"", "password-file = \"passwords/alice\"")
 }

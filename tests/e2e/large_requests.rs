@@ -1,4 +1,4 @@
-//! The largest requests of ordinary clients and tools get a response (`docs/adr/0036-request-budgets.md`).
+//! The largest requests of ordinary clients and tools get a response (`docs/internals/design/runtime.md`).
 
 use crate::broker::client::{FETCH, LIST_OFFSETS, TestClient, fetch_request, one_record_batch};
 use crate::broker::{Launch, TestDir, wait_for};

@@ -4,7 +4,7 @@ use crate::tree::{self, TextFile};
 use crate::{assert_none, regex};
 
 /// The table of Apache Kafka's behaviour, which comments cite by number.
-const BEHAVIOUR: &str = "docs/kafka-behaviour.md";
+const BEHAVIOUR: &str = "docs/internals/kafka-behaviour.md";
 
 /// Returns the rows, rules and invariants that these files cite but that are missing from `table`.
 fn missing_citations<'a>(files: impl Iterator<Item = &'a TextFile>, table: &str) -> Vec<String> {
@@ -35,7 +35,7 @@ fn cited_behaviour_is_in_the_table() {
 #[test]
 fn functions_that_the_architecture_names_exist() {
     let pattern = regex(r"`([a-z0-9_/]+\.rs)::([a-z0-9_]+)`");
-    let named = pattern.captures_iter(tree::text("docs/ARCHITECTURE.md"));
+    let named = pattern.captures_iter(tree::text("docs/internals/architecture.md"));
     let named: Vec<_> = named.map(|captures| captures.extract::<2>().1).collect();
     assert!(named.len() > 10, "the path of a record is told by function");
     let exists = |[path, name]: &[&str; 2]| {
@@ -61,7 +61,8 @@ fn paths_that_documents_name_exist() {
 fn the_index_links_every_page() {
     let index = tree::text("docs/README.md");
     let names = tree::files().iter().filter_map(|file| file.path.strip_prefix("docs/"));
-    let pages = names.filter(|name| !name.contains('/') && *name != "README.md");
+    let pages = names.filter(|name| name.ends_with(".md") && !name.ends_with("README.md"));
+    let pages = pages.filter(|name| !name.starts_with("internals/design/"));
     assert_none(pages.filter(|name| !index.contains(&format!("]({name})"))).map(str::to_owned));
 }
 

@@ -1,5 +1,5 @@
-//! The rules of `docs/ARCHITECTURE.md` that Cargo can't check. Cargo itself keeps a package from importing what its
-//! manifest doesn't list.
+//! The rules of `docs/internals/architecture.md` that Cargo can't check. Cargo itself keeps a package from importing
+//! what its manifest doesn't list.
 
 use crate::tree::{self, TextFile};
 use crate::{assert_none, regex};
@@ -79,7 +79,7 @@ fn only_rt_names_the_runtime_and_only_node_puts_shards_on_it() {
 
 #[test]
 fn the_architecture_describes_every_package() {
-    let document = tree::text("docs/ARCHITECTURE.md");
+    let document = tree::text("docs/internals/architecture.md");
     let rows = packages()
         .into_iter()
         .map(|package| format!("| `{}` |", &package.folder[4..package.folder.len() - 1]));

@@ -1,9 +1,9 @@
-//! Checks that `docs/logs.md` explains every message that a running broker can log.
+//! Checks that `docs/reference/logs.md` explains every message that a running broker can log.
 
 use crate::regex;
 use crate::tree::{self, TextFile};
 
-const MANUAL: &str = "docs/logs.md";
+const MANUAL: &str = "docs/reference/logs.md";
 
 /// The source folders whose log messages a running broker emits. The load generator and the simulator are exempt.
 const FOLDERS: [&str; 5] = ["src/core/", "src/broker/", "src/rt/", "src/ops/", "src/tools/cli/"];
@@ -83,7 +83,7 @@ fn a_line_without_an_explanation_is_found() {
     let found = unexplained(std::slice::from_ref(&file), "`the disk (a \\\"bad\\\" one)`");
     assert_eq!(
         found,
-        ["src/broker/shard/x.rs: docs/logs.md doesn't explain the line: something else happens"]
+        ["src/broker/shard/x.rs: docs/reference/logs.md doesn't explain the line: something else happens"]
     );
     assert_eq!(unexplained(&[file], "").len(), 2);
 }

@@ -2,7 +2,7 @@ import java.io.IOException;
 import java.nio.file.*;
 import java.util.*;
 
-/** The file `known`: tests that fail because of an intended difference, each with its row in docs/PROTOCOL.md. */
+/** The file `known`: tests that fail because of an intended difference, each with its row in docs/guide/protocol.md. */
 class Known {
     /** `text` is a part of the expected failure, so that the entry can't hide another failure of the same test. */
     record Entry(int line, String test, String text) {}

@@ -1,4 +1,4 @@
-"""Goes back to Apache Kafka and tries again, as docs/from-kafka.md says. No command may succeed over stale data.
+"""Goes back to Apache Kafka and tries again, as docs/guide/from-kafka.md says. No command may succeed over stale data.
 
 attempt         After a promotion the clients return to Kafka. The second move must begin with new copies.
 trial-deleted   A trial commits under the name of a group in production. The operator deletes the group in Ringlog.

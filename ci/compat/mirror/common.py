@@ -48,8 +48,8 @@ def wait_until_copied(bootstrap, topics, seconds=120):
 
 
 def follow(section, source, copy, topics):
-    """Runs the commands of a section of docs/from-kafka.md."""
-    text = re.search(rf"^## {section}\..*?(?=^## |\Z)", (ROOT / "docs/from-kafka.md").read_text(), re.M | re.S)[0]
+    """Runs the commands of a section of docs/guide/from-kafka.md."""
+    text = re.search(rf"^## {section}\..*?(?=^## |\Z)", (ROOT / "docs/guide/from-kafka.md").read_text(), re.M | re.S)[0]
     lines = [line.strip() for block in re.findall(r"```sh\n(.*?)```", text, re.S) for line in block.strip().splitlines()]
     assert lines, f"section {section} has no commands"
     for line in lines:

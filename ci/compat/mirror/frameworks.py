@@ -1,4 +1,4 @@
-"""Moves Flink with exactly-once, Kafka Connect and a share group from Apache Kafka, as docs/from-kafka.md tells them to.
+"""Moves Flink with exactly-once, Kafka Connect and a share group from Apache Kafka, as docs/guide/from-kafka.md tells them to.
 
 Each stops at the source with records left to read, and goes on at Ringlog. No record may be repeated or missed,
 except that a share group goes on at the start offsets that Kafka reports.

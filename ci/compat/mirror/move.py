@@ -1,4 +1,4 @@
-"""Runs the commands of docs/from-kafka.md, with group members in several clients and a Kafka Streams application.
+"""Runs the commands of docs/guide/from-kafka.md, with group members in several clients and a Kafka Streams application.
 
 They stop at Apache Kafka with records left to read, and start at Ringlog. No record may be repeated or missed, and the
 application, which has exactly-once and a state store, must book each transfer once.

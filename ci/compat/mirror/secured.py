@@ -1,6 +1,6 @@
 """Mirrors an Apache Kafka that demands TLS, a client certificate, a login and ACLs.
 
-`plan` must name the permissions that are missing, the permissions of docs/mirrors.md must be enough, the ACLs must
+`plan` must name the permissions that are missing, the permissions of docs/guide/mirrors.md must be enough, the ACLs must
 follow, and the password must appear in no output and no log.
 """
 

@@ -1,4 +1,4 @@
-"""Intended differences from Apache Kafka, each with its reason. docs/PROTOCOL.md describes those that users may
+"""Intended differences from Apache Kafka, each with its reason. docs/guide/protocol.md describes those that users may
 notice."""
 import re
 

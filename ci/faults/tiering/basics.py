@@ -1,4 +1,4 @@
-"""One broker keeps the promises of docs/tiered-storage.md. No check depends on the speed of the machine."""
+"""One broker keeps the promises of docs/guide/tiered-storage.md. No check depends on the speed of the machine."""
 
 import re
 import time

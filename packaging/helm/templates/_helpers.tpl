@@ -49,7 +49,7 @@ $(POD).{{ .domain }}:9094
 {{- first $known | default "" }}
 {{- end }}
 
-{{/* The context of the commands in a pod (docs/commands.md). Each pod replaces the address by its own. */}}
+{{/* The context of the commands in a pod (docs/guide/commands.md). Each pod replaces the address by its own. */}}
 {{- define "ringlog.contexts" -}}
 [contexts.pod]
 bootstrap = [{{ include "ringlog.host" . | quote }}]
@@ -81,7 +81,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 {{- with .Values.resources }}
-{{- /* docs/memory.md: 1.25 × memory.bytes + 256 MiB + 96 MiB for each shard + 16 KiB for each replica, rounded up. */}}
+{{- /* docs/guide/memory.md: 1.25 × memory.bytes + 256 MiB + 96 MiB for each shard + 16 KiB for each replica, rounded up. */}}
 {{- $mebibytes := add (div (add (mul .memoryMiB 5) 3) 4) 256 (mul .shards 96) (div (add .replicas 63) 64) .extraMiB }}
 resources:
   requests:
@@ -219,11 +219,11 @@ the checksum of the new pod. Tools that only render the chart find no objects, a
 {{- /* Kubernetes rewrites a size such as 1024Gi, so the annotation keeps it as it was given. */}}
 {{- $size := dig "metadata" "annotations" "ringlog/storage-size" $root.Values.storage.size . }}
 {{- if ne $size $root.Values.storage.size }}
-{{- fail (printf "a StatefulSet can't change storage.size from %s; see \"Grow the volumes\" in docs/kubernetes.md" $size) }}
+{{- fail (printf "a StatefulSet can't change storage.size from %s; see \"Grow the volumes\" in docs/guide/kubernetes.md" $size) }}
 {{- end }}
 {{- $volumes := len .spec.volumeClaimTemplates }}
 {{- if ne $volumes (include "ringlog.volumes" $root | fromJsonArray | len) }}
-{{- fail (printf "a StatefulSet can't change storage.volumes from %d; see \"Several volumes\" in docs/kubernetes.md" $volumes) }}
+{{- fail (printf "a StatefulSet can't change storage.volumes from %d; see \"Several volumes\" in docs/guide/kubernetes.md" $volumes) }}
 {{- end }}
 {{- if and (ne (dig "metadata" "annotations" "checksum/pod" "" .) (last $)) (not $root.Values.restarts.despiteUnready) }}
 {{- /* Kubernetes replaces pods from the last to the first. It waits for an unready one only after replacing it. */}}
@@ -237,7 +237,7 @@ the checksum of the new pod. Tools that only render the chart find no objects, a
 {{- if not $isReady }}
 {{- $unready = append $unready $pod }}
 {{- else if $unready }}
-{{- fail (printf "this upgrade would stop %s while %s isn't ready; wait, or see \"Restarts\" in docs/kubernetes.md" $pod (first $unready)) }}
+{{- fail (printf "this upgrade would stop %s while %s isn't ready; wait, or see \"Restarts\" in docs/guide/kubernetes.md" $pod (first $unready)) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -4,7 +4,7 @@ upgrade, rollback or new volume repeats the command. Only `helm template` gets n
 */}}
 {{- if .Values.restore }}
 {{- if or .Release.IsUpgrade (lookup "v1" "ConfigMap" .Release.Namespace "") }}
-{{- fail "restore is only for `helm template`; see \"Restore a cluster\" in docs/kubernetes.md" }}
+{{- fail "restore is only for `helm template`; see \"Restore a cluster\" in docs/guide/kubernetes.md" }}
 {{- end }}
 {{- $name := include "ringlog.name" . }}
 {{- $broker := (include "ringlog.pod" . | fromYaml).spec }}

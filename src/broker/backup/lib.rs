@@ -1,5 +1,5 @@
-//! A whole cluster in an object store (`docs/adr/0055-tiered-storage.md`). This package knows only the store, so a broker,
-//! the command line and the simulator run the same code.
+//! A whole cluster in an object store (`docs/internals/design/tiering.md`). This package knows only the store, so a
+//! broker, the command line and the simulator run the same code.
 //!
 //! | file | duty |
 //! |---|---|

@@ -150,7 +150,7 @@ fn has_older_files(logs: &Path) -> bool {
 fn refuse_older(path: &Path) -> String {
     format!(
         "data directory {}: has a format from before Ringlog 0.3.0, and is unchanged; run 0.3.0 first, which converts \
-         it, and before that 0.2.0 if `format` in its ringlog.toml is 1 (docs/compatibility.md)",
+         it, and before that 0.2.0 if `format` in its ringlog.toml is 1 (docs/guide/compatibility.md)",
         path.display()
     )
 }

@@ -1,5 +1,5 @@
 //! Opens a node's directories before any shard runs. One that is missing, broken or hung stays offline, and the node starts
-//! with the others (`docs/adr/0067-log-directories.md`).
+//! with the others (`docs/internals/design/disks.md`).
 
 #![expect(clippy::disallowed_methods, reason = "runs once at start and stop, before and after the shards")]
 

@@ -1,4 +1,4 @@
-//! The facts that a shard reports about itself for a diagnosis (`docs/adr/0045-conditions.md`).
+//! The facts that a shard reports about itself for a diagnosis (`docs/internals/design/tools.md`).
 
 use super::{LogDamage, Shard};
 use ringlog_base::{Offset, SortedMap};

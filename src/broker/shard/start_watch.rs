@@ -1,4 +1,4 @@
-//! Keeps one of several disks from blocking the start (`docs/adr/0067-log-directories.md`).
+//! Keeps one of several disks from blocking the start (`docs/internals/design/disks.md`).
 //!
 //! A start reads and writes every directory in many steps. So its files are watched, and not its steps: a directory that stops
 //! to answer goes offline, and all its calls fail. Each step then does what it does for a disk that has failed.

@@ -1,4 +1,4 @@
-//! The storage engine: the logs of one shard on the disk (`docs/adr/0032-storage-engine.md`).
+//! The storage engine: the logs of one shard on the disk (`docs/internals/design/journal.md`).
 //!
 //! Its interface is `LogStorage`. The owner of the logs appends, reads, truncates and removes them, and learns by a
 //! `StorageEvent` what has become durable or has failed. The engine knows nothing of replicas, requests or other nodes.

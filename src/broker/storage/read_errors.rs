@@ -1,4 +1,4 @@
-//! Repeats reads that fail, and lets a job find out which files it couldn't read (`docs/adr/0014-damage.md`).
+//! Repeats reads that fail, and lets a job find out which files it couldn't read (`docs/internals/design/disks.md`).
 //!
 //! A read error says nothing about the bytes: a cable, a controller or a network volume may work again in a moment.
 //! Readers step over what they can't read, in many places. So whoever is about to give something up holds a `ReadWatch`

@@ -1,5 +1,5 @@
-//! The time by which records, offsets and producers expire (`docs/adr/0076-second-clock.md`). It is the wall clock, less
-//! the jumps ahead that no second clock has confirmed.
+//! The time by which records, offsets and producers expire (`docs/internals/design/disks.md`). It is the wall clock,
+//! less the jumps ahead that no second clock has confirmed.
 
 use crate::Now;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

@@ -1,5 +1,5 @@
 //! Jobs: work whose cost depends on a client's input, such as decompressing batches or matching patterns. Helper
-//! threads do the work, so that the shard goes on serving other clients (`docs/adr/0037-fair-turns.md`).
+//! threads do the work, so that the shard goes on serving other clients (`docs/internals/design/runtime.md`).
 //!
 //! A job consists of steps, and runs in time slices of a few milliseconds, called rounds. After each round it queues
 //! again behind the other jobs. There are two queues, called lanes, each with its own thread. A job starts in the short

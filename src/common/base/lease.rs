@@ -1,4 +1,5 @@
-//! The time for which a broker knows that no other broker has taken over its partitions (`docs/adr/0075-leases.md`).
+//! The time for which a broker knows that no other broker has taken over its partitions
+//! (`docs/internals/design/failover.md`).
 
 use crate::Now;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,4 +1,5 @@
-//! Chooses the address for a client of a single broker that has no advertised address (`docs/adr/0066-broker-for-tests.md`).
+//! Chooses the address for a client of a single broker that has no advertised address
+//! (`docs/internals/design/tools.md`).
 //!
 //! No Kafka request names the address that its client has dialled. The kernel knows the address at which a connection has
 //! arrived, which is the dialled address unless a port mapping lies in between.

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub enum DurabilityLevel {
     /// The records are flushed to the device.
     Durable,
-    /// The records are in memory, and are flushed soon (`docs/adr/0043-replicated.md`).
+    /// The records are in memory, and are flushed soon (`docs/internals/design/replication.md`).
     Replicated,
 }
 

@@ -203,7 +203,7 @@ impl ClusterConf {
         if !is_open_anyway && is_unprotected && !(is_loopback(listen) && is_loopback(&self.peer_advertised)) {
             problems.push(format!(
                 "peer.listen = {listen}: every program that can reach this address could act as a node, and so read \
-                 and change everything. Set peer.secret.file or peer.ssl.keystore.location (docs/security.md). If \
+                 and change everything. Set peer.secret.file or peer.ssl.keystore.location (docs/guide/security.md). If \
                  only nodes can reach the address, peer.secret.required = false leaves it open"
             ));
         }

@@ -60,7 +60,7 @@ pub const FOLLOWER_THROTTLE_KEY: &str = "follower.replication.throttled.rate";
 /// throttled.
 pub const LEADER_THROTTLE_KEY: &str = "leader.replication.throttled.rate";
 
-/// The rates that `kafka-reassign-partitions` sets and removes (`docs/kafka-behaviour.md`, row 123).
+/// The rates that `kafka-reassign-partitions` sets and removes (`docs/internals/kafka-behaviour.md`, row 123).
 pub const THROTTLE_KEYS: &[&str] = &[FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY, DIR_MOVE_RATE_KEY];
 
 /// The settings that only the cluster's metadata can have, and that are described only if they are set.

@@ -1,4 +1,4 @@
-//! Divides `memory.bytes` into pools. `docs/memory.md` has the same table for operators.
+//! Divides `memory.bytes` into pools. `docs/guide/memory.md` has the same table for operators.
 
 use ringlog_base::memory::{PoolKind, Pools};
 

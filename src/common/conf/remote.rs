@@ -1,4 +1,4 @@
-//! The broker's settings for tiered storage (`docs/tiered-storage.md`).
+//! The broker's settings for tiered storage (`docs/guide/tiered-storage.md`).
 
 use super::{ConfigLayers, ValueSource};
 use std::time::Duration;

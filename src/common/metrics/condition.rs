@@ -1,4 +1,4 @@
-//! What a node knows about its own state, as typed facts (`docs/adr/0045-conditions.md`).
+//! What a node knows about its own state, as typed facts (`docs/internals/design/tools.md`).
 //!
 //! A condition is an observation, not a verdict. The package `ringlog-diagnosis` decides which conditions are problems,
 //! and has all texts about them.
@@ -337,7 +337,7 @@ pub struct DirUsage {
     pub read_bytes_per_second: u64,
 }
 
-/// Why a broker is demoted (`docs/adr/0050-half-broken-brokers.md`).
+/// Why a broker is demoted (`docs/internals/design/failover.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DemotionReason {
     Disk,

@@ -7,9 +7,9 @@ use super::table::MetricKind;
 use ringlog_base::{Order, SortedSet};
 use std::fmt::Write;
 
-const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/metrics.md");
 const USERS: [(&str, &str); 3] = [
-    ("docs/metrics.md", DOCUMENT),
+    ("docs/reference/metrics.md", DOCUMENT),
     ("config/grafana/ringlog.json", include_str!("../../../config/grafana/ringlog.json")),
     ("config/prometheus/alerts.yml", include_str!("../../../config/prometheus/alerts.yml")),
 ];
@@ -57,7 +57,7 @@ fn the_document_has_every_metric() {
     for MetricFamily { name, kind, help } in all() {
         let _ = writeln!(table, "| `{}` | {} | {help} |", full_name(name), kind.name());
     }
-    assert!(DOCUMENT.contains(&table), "docs/metrics.md must contain:\n{table}");
+    assert!(DOCUMENT.contains(&table), "docs/reference/metrics.md must contain:\n{table}");
 }
 
 #[test]

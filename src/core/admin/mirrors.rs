@@ -1,4 +1,4 @@
-//! Changes and describes mirrors. Only Ringlog has these APIs (`docs/mirrors.md`).
+//! Changes and describes mirrors. Only Ringlog has these APIs (`docs/guide/mirrors.md`).
 
 use super::{Operation, Recipient, api};
 use ringlog_wire::generated::describe_mirrors_response::DescribedMirror;

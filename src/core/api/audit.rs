@@ -1,4 +1,4 @@
-//! The audit log's entries for the steps of requests that change something (`docs/audit.md`).
+//! The audit log's entries for the steps of requests that change something (`docs/guide/audit.md`).
 
 use super::Plan;
 use ringlog_audit::{Entries, Entry, Value, json};

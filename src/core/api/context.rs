@@ -305,7 +305,7 @@ impl Context<'_> {
         writer.i32(0);
         writer.i32(self.header.correlation_id);
         // The response header of ApiVersions is always version 0, so clients can read it before they know the broker's
-        // versions (`docs/kafka-behaviour.md`, row 4).
+        // versions (`docs/internals/kafka-behaviour.md`, row 4).
         if self.header.api_key != 18 && version >= flexible_from(self.header.api_key) {
             writer.no_tagged_fields();
         }

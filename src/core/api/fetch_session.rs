@@ -1,9 +1,9 @@
 //! Incremental fetch sessions (KIP-227): a request lists only the partitions that the client changes, and the response
 //! lists only partitions with new records or a changed state.
 //!
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 84 to 86. Each shard has its own cache. A session
-//! is used only by the connection that created it, and so by one shard. On another shard the session is unknown (error
-//! 70), and the client starts a new session.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 84 to 86. Each shard has its own cache.
+//! A session is used only by the connection that created it, and so by one shard. On another shard the session is
+//! unknown (error 70), and the client starts a new session.
 //!
 //! A partition that the client has read to its end becomes *quiet*: fetches leave it out until the shard that owns it
 //! reports a change, the client names it, or the metadata changes. A fetch therefore costs nothing for quiet partitions.
@@ -306,8 +306,8 @@ impl FetchSessions {
             entry.rank = rank;
             session.next_rank += 1;
         }
-        // A partition with an error is in every response until the client acts on it (`docs/kafka-behaviour.md`,
-        // row 86).
+        // A partition with an error is in every response until the client acts on it
+        // (`docs/internals/kafka-behaviour.md`, row 86).
         changed || with_records || last_sent.failed
     }
 

@@ -1,8 +1,8 @@
 //! Produce (key 0), versions 3 to 13. Versions 0 to 2 are advertised but rejected, as in Kafka (KAFKA-18659).
 //!
 //! The shard that receives the request validates each partition's batch, and the shard that owns the partition appends
-//! it. The record bytes are not copied on the way. Kafka's behaviour is described in `docs/kafka-behaviour.md`,
-//! rows 32 to 58.
+//! it. The record bytes are not copied on the way. Kafka's behaviour is described in
+//! `docs/internals/kafka-behaviour.md`, rows 32 to 58.
 //!
 //! Deviations from Apache Kafka:
 //! - Compressed data that is damaged is error 87 instead of -1.
@@ -214,7 +214,7 @@ fn append(context: &Context<'_>, calls: Vec<PartitionCall>, topics: Vec<PendingT
 }
 
 /// A batch can belong to a transaction only if the request has a transactional ID that the client may use
-/// (`docs/kafka-behaviour.md`, row 66). Like Kafka, reject the whole request otherwise.
+/// (`docs/internals/kafka-behaviour.md`, row 66). Like Kafka, reject the whole request otherwise.
 fn authorize_transaction(
     context: &Context<'_>,
     topics: &[TopicProduceData],
@@ -313,7 +313,7 @@ fn answer(context: &Context<'_>, topics: Vec<PendingTopic>, replies: &[Partition
         .collect();
     match acks {
         // With acks=0 the client expects no response. Closing the connection is the only way to report an error
-        // (`docs/kafka-behaviour.md`, row 37).
+        // (`docs/internals/kafka-behaviour.md`, row 37).
         0 if failed => {
             let response = ProduceResponse { responses: topics, ..ProduceResponse::default() };
             context.subject.borrow_mut().keep_unsent(&response, context.header.version);

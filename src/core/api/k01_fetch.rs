@@ -1,17 +1,17 @@
 //! Fetch (key 1), versions 4 to 18: returns batches as they are stored in the log. Supports sessions (KIP-227) and
 //! topic IDs (KIP-516), and waits for `min_bytes` without polling.
 //!
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 78 to 93. The brokers of a cluster replicate by a
-//! protocol of their own, so a request with a replica ID (0 or higher) doesn't come from a follower, and gets error 6.
-//! From version 11 on a consumer can read from any replica (KIP-392). With the rack-aware `replica.selector.class`, the
-//! leader sends it to a replica in its rack.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 78 to 93. The brokers of a cluster
+//! replicate by a protocol of their own, so a request with a replica ID (0 or higher) doesn't come from a follower, and
+//! gets error 6. From version 11 on a consumer can read from any replica (KIP-392). With the rack-aware
+//! `replica.selector.class`, the leader sends it to a replica in its rack.
 //!
 //! Deviations from Apache Kafka:
 //! - Batches are whole. Kafka cuts off the last one at the limit.
 //! - While a consumer reads many partitions from the files of the journal, each gets less than its limit, and the
 //!   next fetch goes on with those that got nothing.
 //! - A partition whose records aren't ready is left out, or gets error 6. Kafka lists it without records, which some
-//!   clients take for a gap (`docs/adr/0058-not-yet.md`).
+//!   clients take for a gap (`docs/internals/design/replication.md`).
 //! - A gap that no batch follows is answered with a batch without records.
 //! - Negative limits count as 0.
 //! - A fetch waits for `connections.max.idle.ms` at most, and an incremental fetch for a minute.
@@ -168,8 +168,8 @@ fn plan_reads(
                 Err(error) => failed.push((key, PendingFetch::Failed(error))),
             }
         }
-        // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once. A session
-        // that was woken while this plan paused can't be woken again.
+        // Errors (`docs/internals/kafka-behaviour.md`, row 83) and redirections to another replica are reported at
+        // once. A session that was woken while this plan paused can't be woken again.
         let respond_at_once =
             is_redirected || !failed.is_empty() || context.sessions.borrow().is_woken(demand.session_id);
         items.append(&mut failed);
@@ -453,7 +453,7 @@ fn add(topics: &mut Vec<FetchableTopicResponse>, topic: TopicIdOrName, data: Par
 
 fn partition_data(index: PartitionIndex, reply: ReadReply, version: i16) -> PartitionData {
     // Up to version 5, clients don't know the storage error in Fetch. Error 6 makes them refresh their metadata and
-    // retry (`docs/kafka-behaviour.md`, row 88).
+    // retry (`docs/internals/kafka-behaviour.md`, row 88).
     let error = match reply.error {
         ErrorCode::KafkaStorageError if version <= 5 => ErrorCode::NotLeaderOrFollower,
         error => error,
@@ -474,7 +474,7 @@ fn partition_data(index: PartitionIndex, reply: ReadReply, version: i16) -> Part
         aborted_transactions: reply.aborted.map(aborted),
         preferred_read_replica: -1,
         diverging_epoch: diverging.unwrap_or_default(),
-        // A partition without records gets an empty record set, not null (`docs/kafka-behaviour.md`, row 93).
+        // A partition without records gets an empty record set, not null (`docs/internals/kafka-behaviour.md`, row 93).
         records: Some(Records(reply.records)),
         ..Default::default()
     }

@@ -2,7 +2,7 @@
 //!
 //! Special timestamps are -1 latest, -2 earliest, -3 (v7) largest timestamp, -4 (v8) earliest local, -5 (v9) latest
 //! tiered and -6 (v11) earliest pending upload. In a version that doesn't have it yet, a special timestamp is error 35
-//! for that partition (`docs/kafka-behaviour.md`, row 94).
+//! for that partition (`docs/internals/kafka-behaviour.md`, row 94).
 //!
 //! A search in the object store ends with error 7 after `timeout_ms` (v10, KIP-1075). Without that field it goes on until the
 //! client hangs up, while Apache Kafka gives up after 30 seconds.

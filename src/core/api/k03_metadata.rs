@@ -1,8 +1,8 @@
 //! Metadata (key 3), versions 0 to 13: returns brokers, topics, partitions and leaders.
 //!
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 12 to 19. Deviations from Apache Kafka: a topic
-//! that the request creates is in the response, where Apache Kafka returns error 3 and clients retry. A topic with
-//! neither name nor ID is error 100.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 12 to 19. Deviations from Apache Kafka:
+//! a topic that the request creates is in the response, where Apache Kafka returns error 3 and clients retry. A topic
+//! with neither name nor ID is error 100.
 
 use super::access::OPERATIONS_UNASKED;
 use super::admin::k19_create_topics::{command, with_defaults};
@@ -34,7 +34,7 @@ fn plan_decoded(context: &Context<'_>, mut request: MetadataRequest) -> Plan {
         Some(topics) => version == 0 && topics.is_empty(),
     };
     // Versions 10 and 11 can specify topics by ID, but Kafka doesn't support that before version 12 and rejects the
-    // whole request (`docs/kafka-behaviour.md`, row 17).
+    // whole request (`docs/internals/kafka-behaviour.md`, row 17).
     let early = |topic: &&MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_zero();
     if version < 12 && request.topics.iter().flatten().any(|topic| early(&topic)) {
         return context.respond(&refused_whole(&request));

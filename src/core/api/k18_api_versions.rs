@@ -1,8 +1,8 @@
 //! ApiVersions (key 18), versions 0 to 5: lists the supported APIs and features.
 //!
 //! A request with a version above 5 gets error 35 in version 0, with the version range of ApiVersions itself, so the
-//! client can retry (`docs/kafka-behaviour.md`, row 3). In version 5 a client can name the cluster and the node that it
-//! expects to reach, which the broker checks (KIP-1242). It must name both or neither.
+//! client can retry (`docs/internals/kafka-behaviour.md`, row 3). In version 5 a client can name the cluster and the
+//! node that it expects to reach, which the broker checks (KIP-1242). It must name both or neither.
 //!
 //! Below version 4, supported features whose lowest level is 0 are left out, as in Kafka: Java clients from 3.3 to 3.7
 //! treat such a range as an error and close the connection.

@@ -1,8 +1,9 @@
 //! DeleteRecords (key 21), versions 0 to 2: raises a partition's log start offset.
 //!
 //! Offset -1 means the high watermark. An offset beyond the high watermark is error 1, a topic that is only compacted
-//! error 44, an internal topic error 17 (`docs/kafka-behaviour.md`, row 99). The response is sent when the new log
-//! start offset survives a restart and all live replicas have it (KIP-107). There are no deviations from Apache Kafka.
+//! error 44, an internal topic error 17 (`docs/internals/kafka-behaviour.md`, row 99). The response is sent when the
+//! new log start offset survives a restart and all live replicas have it (KIP-107). There are no deviations from Apache
+//! Kafka.
 
 use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_led_by_name};
 use crate::steps;

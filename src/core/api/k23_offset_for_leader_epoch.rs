@@ -1,8 +1,8 @@
 //! OffsetForLeaderEpoch (key 23), versions 2 to 4: returns the offset at which a leader epoch ends.
 //!
 //! The latest epoch ends at the log end offset, an older one where the next one begins. For an epoch above the latest,
-//! and for -1, the response is (-1, -1) without an error (`docs/kafka-behaviour.md`, row 98). There are no deviations
-//! from Apache Kafka.
+//! and for -1, the response is (-1, -1) without an error (`docs/internals/kafka-behaviour.md`, row 98). There are no
+//! deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, resolve_replica_by_name};
 use crate::steps;

@@ -1,7 +1,7 @@
 //! Kafka's APIs, one file per API, named by its key. Each file plans a request and builds its response; none does I/O.
 //!
 //! The registry is the only list of the APIs that this broker serves. ApiVersions reports that list, and a test checks
-//! that `docs/PROTOCOL.md` contains it.
+//! that `docs/guide/protocol.md` contains it.
 
 mod access;
 mod admin;

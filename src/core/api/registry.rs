@@ -139,7 +139,7 @@ pub fn urgency(key: i16) -> Urgency {
 }
 
 /// Plans a request. An unknown key or version closes the connection, except for ApiVersions, which answers with its own
-/// version range (`docs/kafka-behaviour.md`, rows 2, 3).
+/// version range (`docs/internals/kafka-behaviour.md`, rows 2, 3).
 ///
 /// # Errors
 /// The request is malformed, or takes more memory than the reader allows. It has had no effect then.
@@ -175,7 +175,7 @@ mod tests {
     use ringlog_wire::generated::SCHEMAS;
     use std::fmt::Write;
 
-    /// The table that `docs/PROTOCOL.md` must contain.
+    /// The table that `docs/guide/protocol.md` must contain.
     fn protocol_table() -> String {
         let mut out = String::from("| key | API | versions |\n|---|---|---|\n");
         for api in API_TABLE {
@@ -201,7 +201,11 @@ mod tests {
 
     #[test]
     fn the_document_lists_what_is_served() {
-        let document = include_str!("../../../docs/PROTOCOL.md");
-        assert!(document.contains(&protocol_table()), "docs/PROTOCOL.md must contain:\n{}", protocol_table());
+        let document = include_str!("../../../docs/guide/protocol.md");
+        assert!(
+            document.contains(&protocol_table()),
+            "docs/guide/protocol.md must contain:\n{}",
+            protocol_table()
+        );
     }
 }

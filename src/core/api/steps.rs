@@ -1,4 +1,4 @@
-//! Divides long work into steps, between which the shard serves other clients (`docs/adr/0036-request-budgets.md`).
+//! Divides long work into steps, between which the shard serves other clients (`docs/internals/design/runtime.md`).
 //!
 //! The decoder limits the size of a request. That bounds an API as long as each element takes a fraction of a
 //! microsecond, and adds a few bytes to the response. An API that looks up ACLs for each element uses `map_many`, and an

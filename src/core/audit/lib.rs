@@ -1,4 +1,4 @@
-//! What the audit log says (`docs/audit.md`). `ringlog-node` has its files.
+//! What the audit log says (`docs/guide/audit.md`). `ringlog-node` has its files.
 //!
 //! | file | duty |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Records which user created a topic or a group's settings. Only users with limited rights are recorded. They get a
-//! share of the cluster's limits, and the broker acts for them only within their own rights (`docs/security.md`).
+//! share of the cluster's limits, and the broker acts for them only within their own rights (`docs/guide/security.md`).
 
 use crate::{ClusterState, Command, ConfigTarget, MetadataRecord, is_internal_topic};
 use ringlog_base::{SortedMap, TopicId};

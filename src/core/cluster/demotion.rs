@@ -1,5 +1,5 @@
 //! Demotion: a broker that runs but doesn't get its work done keeps only the work that no other broker can take
-//! (`docs/adr/0050-half-broken-brokers.md`). `sessions/symptoms` decides when that begins and ends.
+//! (`docs/internals/design/failover.md`). `sessions/symptoms` decides when that begins and ends.
 //!
 //! The state is stored among the broker's dynamic settings, because nodes of every version keep and ignore a setting that
 //! they don't know.

@@ -1,4 +1,4 @@
-//! Decides whether commands must wait for leaders to hand over their logs (`docs/adr/0065-handover.md`).
+//! Decides whether commands must wait for leaders to hand over their logs (`docs/internals/design/failover.md`).
 
 use crate::command::Command;
 use crate::decide::decide;

@@ -1,5 +1,5 @@
 //! The ends that partitions have lost. New records reuse their offsets, so a group that had read further has to go back
-//! (`docs/adr/0029-incomplete-logs.md`).
+//! (`docs/internals/design/failover.md`).
 
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;

@@ -1,5 +1,5 @@
 //! Mirrors in the metadata: where they copy from, and how far each of their topics is on its way to this cluster
-//! (`docs/adr/0053-mirrors.md`).
+//! (`docs/internals/design/mirrors.md`).
 
 use crate::Omission;
 use ringlog_base::{ClientTls, LeaderEpoch, Offset, SortedMap, TopicId, TopicPartition};

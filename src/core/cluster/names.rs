@@ -1,4 +1,4 @@
-//! The rules for topic names (`docs/kafka-behaviour.md`, row 14).
+//! The rules for topic names (`docs/internals/kafka-behaviour.md`, row 14).
 
 use ringlog_base::limits::TOPIC_NAME_MAX;
 

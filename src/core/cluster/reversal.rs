@@ -1,5 +1,5 @@
 //! Reversals in the metadata: a topic that another cluster has taken over becomes a copy of that cluster's topic
-//! (`docs/adr/0059-reversal.md`).
+//! (`docs/internals/design/mirrors.md`).
 
 use ringlog_base::{LeaderEpoch, Offset, TopicId};
 

@@ -1,5 +1,5 @@
 //! The time that failure detectors add to their timeouts while a process is short of processor time
-//! (`docs/adr/0064-slack.md`).
+//! (`docs/internals/design/failover.md`).
 
 use std::time::Duration;
 

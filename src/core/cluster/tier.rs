@@ -1,5 +1,5 @@
-//! What the metadata knows of the object store (`docs/adr/0055-tiered-storage.md`). Each partition has an entry of a fixed
-//! size, however long its log is. The index of its records is in the store.
+//! What the metadata knows of the object store (`docs/internals/design/tiering.md`). Each partition has an entry of a
+//! fixed size, however long its log is. The index of its records is in the store.
 
 use crate::{ClusterState, MetadataRecord, Topic, is_internal_topic};
 use ringlog_base::{LeaderEpoch, Offset, SortedMap, SortedSet, TopicId, TopicPartition};

@@ -1,5 +1,5 @@
 //! The cluster's `metadata.version`, the range of versions that a node supports, and the ID of the metadata history
-//! (`docs/adr/0028-upgrades.md`).
+//! (`docs/internals/design/metadata.md`).
 
 use ringlog_base::TopicId;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! A cluster's topics, groups' settings, users, ACLs and quotas as a TOML file (`docs/apply.md`). This package does no
-//! I/O: `ringlog plan`, `apply` and `export` read the cluster, and make the changes.
+//! A cluster's topics, groups' settings, users, ACLs and quotas as a TOML file (`docs/guide/apply.md`). This package
+//! does no I/O: `ringlog plan`, `apply` and `export` read the cluster, and make the changes.
 //!
 //! | file | duty |
 //! |---|---|

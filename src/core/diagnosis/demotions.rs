@@ -1,4 +1,4 @@
-//! Brokers that run, but whose work doesn't get done (`docs/adr/0050-half-broken-brokers.md`).
+//! Brokers that run, but whose work doesn't get done (`docs/internals/design/failover.md`).
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind};

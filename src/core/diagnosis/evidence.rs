@@ -175,7 +175,7 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
         let finding = Kind::Logged.warning(
             format!("{} logged {what}: {}.", capitalized(&who), last.text),
             format!("That has happened {}, last {} ago.", plural(count, "time"), time(last.ago_ms)),
-            "docs/logs.md explains the line, and says what to do.",
+            "docs/reference/logs.md explains the line, and says what to do.",
         );
         found.push(Finding { brokers: nodes, ..finding.at(level) });
     }

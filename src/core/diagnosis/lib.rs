@@ -1,4 +1,4 @@
-//! Decides what is wrong with a cluster, from the facts that its nodes report (`docs/adr/0045-conditions.md`).
+//! Decides what is wrong with a cluster, from the facts that its nodes report (`docs/internals/design/tools.md`).
 //!
 //! `ringlog doctor`, the console, the health check and the metrics all call these pure functions, so they can't
 //! disagree.

@@ -385,7 +385,7 @@ fn long_lists_are_cut() {
 
 #[test]
 fn the_manual_explains_every_kind() {
-    let manual = include_str!("../../../docs/monitoring.md");
+    let manual = include_str!("../../../docs/guide/monitoring.md");
     assert_eq!(Kind::ALL.iter().find(|(_, name)| !manual.contains(&format!("`{name}`"))), None);
 }
 

@@ -1,5 +1,5 @@
 //! Keeps committed offsets out of the records that a partition has lost. New records reuse those offsets, and a group would
-//! skip them (`docs/adr/0029-incomplete-logs.md`).
+//! skip them (`docs/internals/design/failover.md`).
 //!
 //! Each commit notes the partition's last loss. The leader epoch in a commit can't serve for that: many clients send none,
 //! and some repeat an old one.

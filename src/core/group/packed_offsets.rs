@@ -1,4 +1,4 @@
-//! The offsets of one group in about ten bytes each (`docs/adr/0063-idle-groups.md`). They are read and removed in
+//! The offsets of one group in about ten bytes each (`docs/internals/design/groups.md`). They are read and removed in
 //! place. Only their commit rates are lost, which the log doesn't have either.
 
 use super::bit_table::BitTable;

@@ -1,5 +1,5 @@
-//! The partition of `__consumer_offsets` that a group maps to (`docs/kafka-behaviour.md`, row 112). The leader of that
-//! partition hosts the group's coordinator.
+//! The partition of `__consumer_offsets` that a group maps to (`docs/internals/kafka-behaviour.md`, row 112). The
+//! leader of that partition hosts the group's coordinator.
 
 /// Name of the internal topic that stores groups and committed offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

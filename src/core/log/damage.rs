@@ -1,4 +1,5 @@
-//! Decides what to do about bytes that should be a record batch, but aren't a valid batch (`docs/adr/0014-damage.md`).
+//! Decides what to do about bytes that should be a record batch, but aren't a valid batch
+//! (`docs/internals/design/disks.md`).
 //!
 //! There are two possible causes:
 //! - A power failure interrupted the write. Some sectors of the batch in the segment's file then still have their old

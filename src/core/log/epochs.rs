@@ -21,7 +21,7 @@ impl EpochCache {
 
     /// The end offset of an epoch, for OffsetForLeaderEpoch. Returns the largest epoch that isn't above the requested
     /// epoch, and the start offset of the following epoch. The current epoch ends at the log end offset. A future epoch
-    /// and the epoch -1 give (-1, -1) (`docs/kafka-behaviour.md`, row 98).
+    /// and the epoch -1 give (-1, -1) (`docs/internals/kafka-behaviour.md`, row 98).
     #[must_use]
     pub fn end_for(
         &self,

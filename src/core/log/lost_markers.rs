@@ -1,4 +1,4 @@
-//! Decides which transaction markers take the place of lost batches (`docs/adr/0014-damage.md`).
+//! Decides which transaction markers take the place of lost batches (`docs/internals/design/disks.md`).
 //!
 //! Without its marker, a transaction would get the outcome of its producer's next one: at consumers, at followers, in
 //! compaction and after a restart. The outcome of a lost marker is known if the producers' state covers it, or if its

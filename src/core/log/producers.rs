@@ -1,6 +1,6 @@
 //! The state of the idempotent and transactional producers that write to a partition (KIP-98). It has the last five
 //! batches of each producer, which distinguish a retry from a new batch and from a sequence gap, and each producer's
-//! open transaction. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 51 to 58 and 65 to 77.
+//! open transaction. Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 51 to 58 and 65 to 77.
 //!
 //! This file uses `BTreeMap`, because each batch looks up its producer, among up to millions.
 
@@ -157,7 +157,7 @@ impl PartialEq for ProducerStates {
 
 impl Eq for ProducerStates {}
 
-/// The next sequence number. It wraps from 2^31-1 to 0 (`docs/kafka-behaviour.md`, row 55).
+/// The next sequence number. It wraps from 2^31-1 to 0 (`docs/internals/kafka-behaviour.md`, row 55).
 fn next_sequence(sequence: i32) -> i32 {
     sequence.wrapping_add(1) & i32::MAX
 }
@@ -170,7 +170,7 @@ impl ProducerStates {
             return AppendDecision::Append;
         }
         // An unknown producer may start at any sequence number, because its state may have expired
-        // (`docs/kafka-behaviour.md`, row 54).
+        // (`docs/internals/kafka-behaviour.md`, row 54).
         let Some(producer) = self.producers.get(&meta.producer_id) else { return AppendDecision::Append };
         if meta.producer_epoch < producer.epoch {
             return AppendDecision::Reject(ErrorCode::InvalidProducerEpoch);
@@ -250,7 +250,7 @@ impl ProducerStates {
 
     /// Checks whether a marker may be written. `strictly` means that the coordinator has raised the epoch for the
     /// marker, so an open transaction must have a lower epoch. A repeated marker finds no open transaction
-    /// (`docs/kafka-behaviour.md`, row 77).
+    /// (`docs/internals/kafka-behaviour.md`, row 77).
     ///
     /// # Errors
     /// The marker comes from a transaction coordinator that was replaced, or its producer epoch is too old.

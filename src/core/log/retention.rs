@@ -1,5 +1,5 @@
-//! Decides when a segment is old enough to be closed, and which segments are deleted (`docs/kafka-behaviour.md`,
-//! row 121).
+//! Decides when a segment is old enough to be closed, and which segments are deleted
+//! (`docs/internals/kafka-behaviour.md`, row 121).
 
 use ringlog_base::Offset;
 

@@ -1,5 +1,5 @@
 //! Divides a disk between the commits, for which clients wait, and all other work
-//! (`docs/adr/0048-write-once.md`). Each shard has a scheduler. It learns from the commits of all shards how fast
+//! (`docs/internals/design/journal.md`). Each shard has a scheduler. It learns from the commits of all shards how fast
 //! the disk is, whether the disk has time to spare, and whether the disk limits its operations.
 //!
 //! | work | disk with time to spare | busy disk |

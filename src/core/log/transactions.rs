@@ -1,5 +1,5 @@
-//! The open and the aborted transactions of a partition. Kafka's behaviour is described in `docs/kafka-behaviour.md`,
-//! rows 70 to 72.
+//! The open and the aborted transactions of a partition. Kafka's behaviour is described in
+//! `docs/internals/kafka-behaviour.md`, rows 70 to 72.
 
 use ringlog_base::{Offset, ProducerId, SortedMap, SortedSet};
 use ringlog_wire::{DecodeError, Reader, Writer};

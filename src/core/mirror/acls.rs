@@ -1,4 +1,5 @@
-//! Which ACLs a mirror keeps here: the source's, as far as they concern what it copies (`docs/adr/0053-mirrors.md`).
+//! Which ACLs a mirror keeps here: the source's, as far as they concern what it copies
+//! (`docs/internals/design/mirrors.md`).
 
 use crate::coverage::{ACLS, REVOKED_ACLS};
 use crate::{Findings, Selection, SourceView};

@@ -1,5 +1,5 @@
 //! The decisions of mirroring: copying another cluster's topics with their offsets, and taking them over
-//! (`docs/adr/0053-mirrors.md`). This package does no I/O. The metadata of mirrors is in `ringlog-cluster`.
+//! (`docs/internals/design/mirrors.md`). This package does no I/O. The metadata of mirrors is in `ringlog-cluster`.
 //!
 //! | file | duty |
 //! |---|---|

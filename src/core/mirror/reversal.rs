@@ -1,4 +1,4 @@
-//! Which topics a reversal turns into copies, and where it cuts their logs (`docs/adr/0059-reversal.md`).
+//! Which topics a reversal turns into copies, and where it cuts their logs (`docs/internals/design/mirrors.md`).
 
 use crate::topics::subject;
 use crate::{Findings, Problem};

@@ -41,8 +41,8 @@ pub struct ReplicaFetch {
     pub session: Option<FetchSession>,
 }
 
-/// The place of a fetch in its session (`docs/adr/0049-fetch-sessions.md`). The leader keeps sending the partitions that
-/// earlier fetches have named.
+/// The place of a fetch in its session (`docs/internals/design/replication.md`). The leader keeps sending the
+/// partitions that earlier fetches have named.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchSession {
     /// Grows with each fetch of the follower's shard, in any of its sessions. Never 0.

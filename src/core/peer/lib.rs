@@ -1,9 +1,9 @@
 //! The protocol between the nodes of a cluster: its requests and responses, and their encoding.
 //!
-//! Nodes connect to each other on a separate listener (`docs/adr/0009-peers.md`). The frames look like Kafka's: a
-//! length, the request header version 2, and a body in flexible primitives. The API keys are our own and far above
-//! Kafka's. The client listener doesn't support them, and ApiVersions doesn't list them. Two nodes name their versions
-//! in `Hello` (`profile`), so nodes of two builds can work together during a rolling upgrade.
+//! Nodes connect to each other on a separate listener (`docs/internals/design/metadata.md`). The frames look like
+//! Kafka's: a length, the request header version 2, and a body in flexible primitives. The API keys are our own and far
+//! above Kafka's. The client listener doesn't support them, and ApiVersions doesn't list them. Two nodes name their
+//! versions in `Hello` (`profile`), so nodes of two builds can work together during a rolling upgrade.
 //!
 //! `codec` states the layouts. Replica fetches are encoded by hand, and their records are sent without copying. Input is
 //! bounded: a count is checked against the bytes that are present, and the memory for decoded elements has the same limit

@@ -1,4 +1,5 @@
-//! Extends the election timeout, which the `raft` crate fixes when a node is created (`docs/adr/0064-slack.md`).
+//! Extends the election timeout, which the `raft` crate fixes when a node is created
+//! (`docs/internals/design/failover.md`).
 //!
 //! The crate's timer is held one tick before the shortest timeout. That delays a follower's campaign, its vote for another
 //! candidate, and a leader's check of its quorum. A broken connection to the leader moves the timer past that tick, so the

@@ -1,5 +1,5 @@
 //! The replicated log of the metadata quorum, as a pure state machine. It implements Raft with the `raft` crate, which
-//! no other folder uses (`docs/adr/0008-quorum.md`).
+//! no other folder uses (`docs/internals/design/metadata.md`).
 //!
 //! `QuorumNode` processes inputs (a tick, a message, a proposal, a completed write) and fills `QuorumEffects`: frames
 //! to write, messages to send, committed entries. It knows nodes and bytes, but no clock, no files and no metadata.

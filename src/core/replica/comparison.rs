@@ -1,4 +1,4 @@
-//! How a leader detects that its own log has lost its newest records (`docs/adr/0029-incomplete-logs.md`).
+//! How a leader detects that its own log has lost its newest records (`docs/internals/design/failover.md`).
 //!
 //! A disk that was restored from a snapshot looks complete, and the metadata still lists its replicas as eligible. Only
 //! the other replicas can reveal the loss. So a leader whose log no earlier leader has checked compares its log with

@@ -1,9 +1,9 @@
 //! What a follower fetches, and when it truncates its log or begins it again.
 //!
-//! Rules: R8 and R9 of `docs/kafka-behaviour.md`. A follower never truncates its log to its high watermark, which may
-//! be outdated. It sends the leader epoch of its last record instead, and the leader answers where the logs diverge
-//! (KIP-101, KIP-279, KIP-595). It never truncates below its high watermark either, except after an unclean election
-//! (`docs/adr/0029-incomplete-logs.md`).
+//! Rules: R8 and R9 of `docs/internals/kafka-behaviour.md`. A follower never truncates its log to its high watermark,
+//! which may be outdated. It sends the leader epoch of its last record instead, and the leader answers where the logs
+//! diverge (KIP-101, KIP-279, KIP-595). It never truncates below its high watermark either, except after an unclean
+//! election (`docs/internals/design/failover.md`).
 
 use crate::event::{FetchPosition, ReplicaEffects};
 use crate::log::ReplicaLog;

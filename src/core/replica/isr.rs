@@ -1,8 +1,8 @@
 //! A leader's view of its followers, and the changes that it proposes to the in-sync replicas (ISR).
 //!
-//! Rules: R3 to R5 of `docs/kafka-behaviour.md`; KIP-903 (broker epochs), KIP-966. The high watermark is the lowest
-//! flushed offset of the maximal ISR. That set has the replicas that are in sync according to the metadata, those in a
-//! pending proposal, which may already be in force, and those that are about to be proposed. A follower with
+//! Rules: R3 to R5 of `docs/internals/kafka-behaviour.md`; KIP-903 (broker epochs), KIP-966. The high watermark is the
+//! lowest flushed offset of the maximal ISR. That set has the replicas that are in sync according to the metadata,
+//! those in a pending proposal, which may already be in force, and those that are about to be proposed. A follower with
 //! `Durability::Replicated` reports its whole log as flushed.
 
 use crate::call::FollowerRead;

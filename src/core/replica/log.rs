@@ -164,7 +164,7 @@ impl ReplicaLog {
     }
 
     /// The largest epoch of this log that isn't above `epoch`, and its end offset. Both are -1 if the epoch is unknown
-    /// (`docs/kafka-behaviour.md`, row 98).
+    /// (`docs/internals/kafka-behaviour.md`, row 98).
     #[must_use]
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
         // The empty log of a mirror has no epoch at all, not even its leader's.
@@ -178,8 +178,9 @@ impl ReplicaLog {
         (known < epoch || end < offset).then_some((known, end))
     }
 
-    /// The last stable offset (`docs/kafka-behaviour.md`, row 70): the first record of the earliest open transaction,
-    /// or the high watermark if that is lower. It never moves back, because a transaction begins at the end of the log.
+    /// The last stable offset (`docs/internals/kafka-behaviour.md`, row 70): the first record of the earliest open
+    /// transaction, or the high watermark if that is lower. It never moves back, because a transaction begins at the
+    /// end of the log.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
         let unstable = self.producers.transactions().first_unstable();

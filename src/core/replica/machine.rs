@@ -1,7 +1,7 @@
 //! One replica of a partition. It passes each event to the parts that own its state, and commits what they allow.
 //!
-//! Rules: rows 38 to 58 and rules R3 to R9 of `docs/kafka-behaviour.md`. The metadata decides whether a replica leads
-//! or follows. `query` has the questions that the shard asks.
+//! Rules: rows 38 to 58 and rules R3 to R9 of `docs/internals/kafka-behaviour.md`. The metadata decides whether a
+//! replica leads or follows. `query` has the questions that the shard asks.
 
 use crate::comparison::Comparison;
 use crate::event::{Assignment, Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch, Writer};
@@ -20,7 +20,7 @@ const WHY_WITHDRAWN: &str = "this broker gets no metadata, and another one has p
 /// A leader acknowledges alone again if an announced election hasn't come for this long.
 const ELECTION_WAIT_MS: i64 = 10_000;
 
-/// An election that the active controller has announced (`docs/adr/0065-handover.md`).
+/// An election that the active controller has announced (`docs/internals/design/failover.md`).
 #[derive(Clone, Copy, Debug)]
 struct ComingElection {
     leader_epoch: LeaderEpoch,
@@ -46,7 +46,7 @@ pub struct Replica {
     acks: WaitingAcks,
     fetches: WaitingFetches,
     election: Option<ComingElection>,
-    /// Whether another broker can take over without this replica's knowledge (`docs/adr/0075-leases.md`).
+    /// Whether another broker can take over without this replica's knowledge (`docs/internals/design/failover.md`).
     needs_lease: bool,
 }
 

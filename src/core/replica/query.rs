@@ -1,5 +1,5 @@
-//! Read-only queries that depend on a replica's role. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows
-//! 78 to 99.
+//! Read-only queries that depend on a replica's role. Kafka's behaviour is described in
+//! `docs/internals/kafka-behaviour.md`, rows 78 to 99.
 
 use crate::call::{ReadOp, ReadReply};
 use crate::event::{FetchPosition, ReplicaEvent, Writer};

@@ -1,5 +1,5 @@
-//! How a leader checks transactional batches. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 65 to
-//! 77.
+//! How a leader checks transactional batches. Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`,
+//! rows 65 to 77.
 
 use crate::rules::AppendRejection;
 use ringlog_base::{ErrorCode, TransactionGuard};

@@ -11,8 +11,8 @@ impl Principal {
     /// A client that hasn't authenticated.
     pub const ANONYMOUS: Principal = Principal(Str::from_static("User:ANONYMOUS"));
 
-    /// The principal of a broker's console (`docs/console.md`). ACLs decide what the console may do. No client can have
-    /// the principal type `Console`, so no user shares the console's rights.
+    /// The principal of a broker's console (`docs/guide/console.md`). ACLs decide what the console may do. No client
+    /// can have the principal type `Console`, so no user shares the console's rights.
     pub const CONSOLE: Principal = Principal(Str::from_static("Console:local"));
 
     /// The principal of an authenticated user.

@@ -1,4 +1,4 @@
-//! Share groups (KIP-932), as pure state machines. `docs/adr/0047-share-groups.md` has the design.
+//! Share groups (KIP-932), as pure state machines. `docs/internals/design/groups.md` has the design.
 //!
 //! | type | runs on | decides |
 //! |---|---|---|

@@ -1,5 +1,5 @@
 //! Compares a topology with the cluster's topics. The rules and the texts are those of Apache Kafka
-//! (`docs/kafka-behaviour.md`, rows 138 and 139).
+//! (`docs/internals/kafka-behaviour.md`, rows 138 and 139).
 
 use crate::{StatusCode, Topology};
 use ringlog_base::{Order, SortedMap};

@@ -1,4 +1,4 @@
-//! The decisions of streams groups (KIP-1071) that need no coordinator (`docs/adr/0054-streams-groups.md`).
+//! The decisions of streams groups (KIP-1071) that need no coordinator (`docs/internals/design/groups.md`).
 //!
 //! | file | duty |
 //! |---|---|

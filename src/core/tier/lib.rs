@@ -1,5 +1,5 @@
 //! Tiered storage without I/O: the formats in the object store, and the decisions about them
-//! (`docs/adr/0055-tiered-storage.md`).
+//! (`docs/internals/design/tiering.md`).
 //!
 //! An object is a sequence of *blobs*: blocks of batches, pages of an index, or manifests. A partition's head in the
 //! metadata locates its manifest, the manifest locates pages, and pages locate blocks.

@@ -1,5 +1,5 @@
-//! Adapts the work to the link between a broker and the store (`docs/tiered-storage.md`). Too few transfers leave a distant
-//! link idle. Too many share a narrow link, so that no transfer ends for minutes.
+//! Adapts the work to the link between a broker and the store (`docs/guide/tiered-storage.md`). Too few transfers leave
+//! a distant link idle. Too many share a narrow link, so that no transfer ends for minutes.
 
 /// Transfers up to this size need no place in a `Window`. So manifests and snapshots don't wait behind blocks.
 pub const SMALL_BYTES: usize = 128 << 10;

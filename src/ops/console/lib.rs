@@ -1,4 +1,4 @@
-//! The web console: a page for browsers, and the JSON that it shows (`docs/console.md`).
+//! The web console: a page for browsers, and the JSON that it shows (`docs/guide/console.md`).
 //!
 //! The console knows nothing about the broker. A `Relay` passes the requests of `ringlog-admin` to a broker of the
 //! cluster, and the console turns the results into JSON. So every broker can answer for the whole cluster.

@@ -1,5 +1,5 @@
-//! The web console (`docs/console.md`): connects `ringlog_console` to the shards, and adds data that the Kafka protocol
-//! doesn't provide: traffic, the lag and the rebalances of groups, and slow requests.
+//! The web console (`docs/guide/console.md`): connects `ringlog_console` to the shards, and adds data that the Kafka
+//! protocol doesn't provide: traffic, the lag and the rebalances of groups, and slow requests.
 
 use crate::history::History;
 use crate::lag::{GroupLag, LagScope, Lags, PartitionLag, of_group, query_lag};
@@ -66,7 +66,7 @@ impl ConsoleAccess {
         match self {
             ConsoleAccess::Open => None,
             ConsoleAccess::NeedsAcls => Some(
-                "All clients of this broker have to authenticate. Log in (docs/console.md), or set \
+                "All clients of this broker have to authenticate. Log in (docs/guide/console.md), or set \
                 allow.everyone.if.no.acl.found = false, and let ACLs decide what Console:local may do.",
             ),
             ConsoleAccess::NoBroker => Some("This node isn't a broker. Use the console of a broker."),

@@ -1,4 +1,4 @@
-//! Collects the facts that nodes report, and has them judged (`docs/adr/0045-conditions.md`).
+//! Collects the facts that nodes report, and has them judged (`docs/internals/design/tools.md`).
 
 use crate::{activity, shares};
 use ringlog_base::SortedMap;

@@ -4,7 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `serve` | the listeners, and which page has which path |
-//! | `logins` | who uses the pages (`docs/adr/0024-admin-logins.md`) |
+//! | `logins` | who uses the pages (`docs/internals/design/security.md`) |
 //! | `health` | `/health/live` and `/health/ready` |
 //! | `scrape`, `usage` | `/metrics` |
 //! | `findings` | `/findings`, `/warnings` and `/conditions`, for `ringlog doctor`; the same for the console and the metrics |

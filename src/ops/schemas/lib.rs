@@ -1,5 +1,5 @@
 //! Decodes keys and values that Confluent's serializers have written, with a schema registry: Avro, Protobuf and JSON
-//! Schema become JSON (`docs/console.md`, `docs/adr/0051-schema-decoder.md`).
+//! Schema become JSON (`docs/guide/console.md`, `docs/internals/design/tools.md`).
 //!
 //! Records and schemas are untrusted, and the console runs in the broker. So the libraries that parse them run only in
 //! a child process with limits on memory and time. The calling process reads just the schema's ID and the registry's

@@ -1,4 +1,4 @@
-//! Frees the blocks of large deleted files in steps (`docs/adr/0044-machine-use.md`).
+//! Frees the blocks of large deleted files in steps (`docs/internals/design/runtime.md`).
 //!
 //! The kernel frees all blocks of a file when its last name and its last descriptor are gone. If the file system
 //! discards them, the disk serves no write meanwhile, which takes about 0.15 s per GB. The broker therefore keeps a

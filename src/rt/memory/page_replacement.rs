@@ -2,7 +2,7 @@
 //!
 //! Freed blocks of a marked region wait until the whole region is free. Before its next use the kernel is told to drop
 //! the region's pages: sockets that still refer to them keep them unchanged, and the next write gets new pages. For a
-//! whole huge page that costs 0.06 CPU seconds per GB, for single pages 0.4 (measured for ADR 13). Parts of
+//! whole huge page that costs 0.06 CPU seconds per GB, for single pages 0.4. Parts of
 //! a region are therefore replaced only if too much memory waits for the rest of its regions. The region then loses its
 //! mark. A marked region is always spliced, so it would otherwise be replaced in parts for ever.
 

@@ -1,5 +1,5 @@
 //! Fetches documents from external servers. The calls block, so only helper threads and commands may make them
-//! (`docs/adr/0017-tls.md`).
+//! (`docs/internals/design/security.md`).
 
 use super::tls::client_conf::TlsClientConfig;
 use super::tls::key_stores::KeyStore;

@@ -2,7 +2,7 @@
 //!
 //! Anybody can open such a connection, so strangers must not crowd out other clients. They are disconnected when they
 //! hold too much memory together, and when a new client finds a connection limit reached. The source address with the
-//! most strangers loses its oldest connections first (`docs/adr/0039-strangers.md`).
+//! most strangers loses its oldest connections first (`docs/internals/design/runtime.md`).
 
 use super::admission::ListenerId;
 use super::deadlines::Deadlines;

@@ -1,4 +1,4 @@
-//! The wall clock of one node is wrong by more than any retention (`docs/adr/0076-second-clock.md`).
+//! The wall clock of one node is wrong by more than any retention (`docs/internals/design/disks.md`).
 
 use super::caller::{Caller, To};
 use super::links::SECOND;

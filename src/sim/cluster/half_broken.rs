@@ -1,5 +1,5 @@
 //! One broker is half broken while producers never pause. Every partition must make progress within seconds, and the
-//! healthy brokers must keep their places (`docs/adr/0050-half-broken-brokers.md`).
+//! healthy brokers must keep their places (`docs/internals/design/failover.md`).
 
 use super::links::{LARGE, SECOND, is_in_sync, is_ready, run, write};
 use super::router::{Router, describe, metadata};

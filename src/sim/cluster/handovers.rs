@@ -1,4 +1,5 @@
-//! A running leader is replaced while its followers lag behind a producer with acks=1 (`docs/adr/0065-handover.md`).
+//! A running leader is replaced while its followers lag behind a producer with acks=1
+//! (`docs/internals/design/failover.md`).
 
 use super::links::{LARGE, SECOND, run_with, write};
 use super::reassignments::{elect, reassign};

@@ -1,6 +1,6 @@
-//! Repeatedly checks invariants I1, I2 and I9 of `docs/kafka-behaviour.md` while a cluster runs: the leader and every
-//! electable replica have all acknowledged records, and a leader epoch has at most one leader. Many violations would
-//! heal before a consumer could notice them.
+//! Repeatedly checks invariants I1, I2 and I9 of `docs/internals/kafka-behaviour.md` while a cluster runs: the leader
+//! and every electable replica have all acknowledged records, and a leader epoch has at most one leader. Many
+//! violations would heal before a consumer could notice them.
 
 use super::{Cluster, FaultPlan};
 use ringlog_base::{LeaderEpoch, NodeId, Offset, SortedMap, TopicPartition};

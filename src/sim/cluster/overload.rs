@@ -1,5 +1,5 @@
 //! All nodes are short of processor time. Moving a leader helps nobody then, but a real failure must still be noticed
-//! (`docs/adr/0064-slack.md`).
+//! (`docs/internals/design/failover.md`).
 
 use super::Cluster;
 use super::half_broken::leaders;

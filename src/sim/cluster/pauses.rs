@@ -1,4 +1,4 @@
-//! A leader stands still while producers with acks=1 write to it (`docs/adr/0075-leases.md`).
+//! A leader stands still while producers with acks=1 write to it (`docs/internals/design/failover.md`).
 
 use super::caller::Caller;
 use super::half_broken::leaders;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 /// Assumed if the kernel doesn't report the size of the memory.
 const RAM_BYTES_DEFAULT: u64 = 4 << 30;
 
-/// The memory that a broker may need outside its pools (`docs/memory.md`). `PROCESS_BYTES` assumes 4,096 replicas, and
-/// each shard adds `SHARD_BYTES`.
+/// The memory that a broker may need outside its pools (`docs/guide/memory.md`). `PROCESS_BYTES` assumes 4,096
+/// replicas, and each shard adds `SHARD_BYTES`.
 const PROCESS_BYTES: usize = (256 + 64) << 20;
 const SHARD_BYTES: usize = 96 << 20;
 
@@ -48,7 +48,7 @@ pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String
     Ok(conf)
 }
 
-/// The most shards for which this much memory satisfies the formula of `docs/memory.md`, but at least one.
+/// The most shards for which this much memory satisfies the formula of `docs/guide/memory.md`, but at least one.
 fn shards_in_memory(conf: &BrokerConf, ram_bytes: u64) -> u16 {
     let left = ram_bytes.saturating_sub((conf.memory.total_bytes / 4 * 5 + PROCESS_BYTES) as u64);
     u16::try_from(left / SHARD_BYTES as u64).unwrap_or(u16::MAX).max(1)
@@ -73,7 +73,7 @@ pub(super) fn warn_of_shards(conf: &BrokerConf) {
 }
 
 /// Raises the cache from its share of a quarter of the memory to the whole quarter, as far as the rest of the memory
-/// still satisfies the formula of `docs/memory.md`.
+/// still satisfies the formula of `docs/guide/memory.md`.
 fn grow_cache(conf: &mut BrokerConf) {
     let decoding = if conf.schema_registry.is_some() { DECODING_BYTES_MAX } else { 0 };
     let outside = PROCESS_BYTES + usize::from(shard_count(conf)) * SHARD_BYTES + decoding;

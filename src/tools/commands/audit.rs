@@ -1,4 +1,4 @@
-//! `ringlog audit`: the audit logs of all brokers as one list (`docs/audit.md`).
+//! `ringlog audit`: the audit logs of all brokers as one list (`docs/guide/audit.md`).
 
 use super::position::{Position, time_text};
 use super::report::{Cell, Report, Table};

@@ -1,4 +1,5 @@
-//! The commands with which an administrator corrects a finding. `docs/install.md` gives the reason for each setting.
+//! The commands with which an administrator corrects a finding. `docs/guide/install.md` gives the reason for each
+//! setting.
 
 use super::facts::{DiskFacts, Options};
 use ringlog_rt::LARGE_RING_MEMLOCK_BYTES_MIN;

@@ -1,4 +1,5 @@
-//! A node's audit log (`docs/audit.md`). Shards decide under a lock whether an entry gets a line, and one thread writes.
+//! A node's audit log (`docs/guide/audit.md`). Shards decide under a lock whether an entry gets a line, and one thread
+//! writes.
 
 #![expect(
     clippy::disallowed_types,

@@ -1,5 +1,5 @@
 //! Calls that a broker makes on its own behalf to a partition or coordinator, which any broker may lead
-//! (`docs/adr/0034-inter-broker-calls.md`).
+//! (`docs/internals/design/metadata.md`).
 //!
 //! A part sends `BrokerCalls`. Each call goes to the shard that owns its partition if this broker leads it, and to the
 //! leader otherwise. The caller gets one message with all replies, and doesn't learn where they came from. `serve`

@@ -2,7 +2,7 @@
 //!
 //! Changes are adopted one after the other. A change is complete when the replicas of this shard have applied it too.
 //! The response to CreateTopics waits for that, so a client can produce to the new topic at once (row 16 of
-//! `docs/kafka-behaviour.md`).
+//! `docs/internals/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
 use ringlog_base::{SortedSet, TopicPartition};

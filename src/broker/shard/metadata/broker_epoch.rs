@@ -3,7 +3,7 @@
 //! When a broker registers, it reports the last epoch under which its data directory was in use. If the cluster knows
 //! the broker under that epoch, the broker still has every record that it acknowledged, and stays eligible to lead. If
 //! the broker can't report an epoch, its disk may be a new one or may have lost records, and it has to catch up first
-//! (rules R1 and R10 in `docs/kafka-behaviour.md`; KIP-966).
+//! (rules R1 and R10 in `docs/internals/kafka-behaviour.md`; KIP-966).
 //!
 //! A broker stores its epoch when it registers, together with what a crash would mean. A broker that flushes before it
 //! acknowledges loses nothing in a crash. With `durability = replicated` the data is complete only after a clean

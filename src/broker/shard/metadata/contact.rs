@@ -1,5 +1,5 @@
 //! Finds out whether this broker has probably been replaced without getting the metadata that says so
-//! (`docs/adr/0050-half-broken-brokers.md`). A broker that went on naming itself as the leader would keep its clients.
+//! (`docs/internals/design/failover.md`). A broker that went on naming itself as the leader would keep its clients.
 //!
 //! Time is counted in ticks, so a pause of this process doesn't look like the silence of other nodes. `lease` guards the
 //! acknowledgements after a pause.

@@ -1,4 +1,4 @@
-//! Renews this broker's lease (`docs/adr/0075-leases.md`).
+//! Renews this broker's lease (`docs/internals/design/failover.md`).
 
 use super::quorum::MetadataQuorum;
 use ringlog_base::notify::Notify;

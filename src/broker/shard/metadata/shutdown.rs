@@ -1,5 +1,5 @@
 //! Controlled shutdown: before a broker stops, other brokers take over the partitions that it leads (rule R10 in
-//! `docs/kafka-behaviour.md`).
+//! `docs/internals/kafka-behaviour.md`).
 
 use super::Metadata;
 use ringlog_base::notify::Notify;

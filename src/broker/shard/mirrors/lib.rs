@@ -1,5 +1,5 @@
-//! Mirrors: copies of other clusters' topics and offsets (`docs/adr/0053-mirrors.md`). `ringlog-mirror` makes the
-//! decisions.
+//! Mirrors: copies of other clusters' topics and offsets (`docs/internals/design/mirrors.md`). `ringlog-mirror` makes
+//! the decisions.
 //!
 //! | file | duty |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Turns the topics that another cluster has taken over into copies of that cluster's topics
-//! (`docs/adr/0059-reversal.md`). A request cuts only what an earlier request with `ValidateOnly` has named.
+//! (`docs/internals/design/mirrors.md`). A request cuts only what an earlier request with `ValidateOnly` has named.
 
 use super::source::Source;
 use super::{calls, divergence, survey};

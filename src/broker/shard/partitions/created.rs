@@ -1,5 +1,5 @@
 //! Remembers which logs this shard has created. After a crash, that tells a log which is gone from a log which the
-//! broker hadn't created yet (`docs/adr/0029-incomplete-logs.md`).
+//! broker hadn't created yet (`docs/internals/design/failover.md`).
 //!
 //! Each shard has a folder of empty files, which can't be torn. A file with the name of a partition is a mark: this
 //! shard's logs of that topic, up to that index, may have records. The file `complete` says that no mark is lacking.

@@ -2,8 +2,9 @@
 //! handles logs for which that isn't enough, because it is unknown what they lack or the others differ too much.
 //!
 //! The damage is reported to the active controller, which removes this replica from the ISR and the ELR. Then the log's
-//! directory is renamed, and the partition is fetched again from its leader (rule R13 in `docs/kafka-behaviour.md`). If
-//! no other replica is complete, this one stays in service, because it may have the only copy of the remaining records.
+//! directory is renamed, and the partition is fetched again from its leader (rule R13 in
+//! `docs/internals/kafka-behaviour.md`). If no other replica is complete, this one stays in service, because it may
+//! have the only copy of the remaining records.
 
 use super::set_aside::set_damaged_aside;
 use ringlog_base::{BrokerEpoch, ErrorCode, Offset, SortedSet, TopicPartition};

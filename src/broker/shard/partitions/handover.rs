@@ -1,4 +1,4 @@
-//! The leaders' side of a handover (`docs/adr/0065-handover.md`).
+//! The leaders' side of a handover (`docs/internals/design/failover.md`).
 
 use ringlog_base::{Origin, TopicPartition};
 use ringlog_cluster::LeaderMove;

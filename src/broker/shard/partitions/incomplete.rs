@@ -1,4 +1,4 @@
-//! Reports the logs that are missing (`docs/adr/0029-incomplete-logs.md`).
+//! Reports the logs that are missing (`docs/internals/design/failover.md`).
 
 use super::created::FoundMarks;
 use ringlog_base::{SortedSet, TopicPartition};

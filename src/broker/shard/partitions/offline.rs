@@ -1,4 +1,4 @@
-//! Replicas whose log directory has failed, is gone, or is an older copy (KIP-858, `docs/adr/0067-log-directories.md`).
+//! Replicas whose log directory has failed, is gone, or is an older copy (KIP-858, `docs/internals/design/disks.md`).
 //!
 //! The active controller takes them out of the ISR, and elects other leaders. A log that may be on a missing disk is never
 //! created anew while the cluster relies on it, whatever `log.dirs` says now. That includes a broker's only disk.

@@ -1,4 +1,4 @@
-//! Handles ListOffsets and DeleteRecords (rows 94 to 99 of `docs/kafka-behaviour.md`).
+//! Handles ListOffsets and DeleteRecords (rows 94 to 99 of `docs/internals/kafka-behaviour.md`).
 
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition, WorkQueue};

@@ -1,5 +1,5 @@
 //! Fetches the batches for the repair of a segment from the other replicas, and answers the reads with which other
-//! replicas repair theirs (`docs/adr/0014-damage.md`).
+//! replicas repair theirs (`docs/internals/design/disks.md`).
 //!
 //! Records count as lost only when every other replica has answered that it lacks them.
 

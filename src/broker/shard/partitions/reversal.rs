@@ -1,5 +1,5 @@
-//! Cuts the logs of reversed topics (`docs/adr/0059-reversal.md`). Each replica does so by itself, at the offset in the
-//! metadata, and has no role until its log has a durable note of the cut.
+//! Cuts the logs of reversed topics (`docs/internals/design/mirrors.md`). Each replica does so by itself, at the offset
+//! in the metadata, and has no role until its log has a durable note of the cut.
 
 use ringlog_base::{TopicPartition, join_all};
 use ringlog_cluster::Cut;

@@ -2,7 +2,7 @@
 //!
 //! A stalled replica rejects appends. Requests that wait for earlier appends get an error, although their records may
 //! still become durable. The replica leaves the in-sync replicas, so that the others go on without it. The last in-sync
-//! replica stays (`docs/adr/0030-full-disks.md`).
+//! replica stays (`docs/internals/design/disks.md`).
 
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::notify::Notify;

@@ -1,4 +1,4 @@
-//! Stamps the log directories, so that an older copy of one is recognized (`docs/adr/0029-incomplete-logs.md`).
+//! Stamps the log directories, so that an older copy of one is recognized (`docs/internals/design/failover.md`).
 //!
 //! A stamp is a directory's random ID and a number. The first shard raises the number on the disk, and only then in the
 //! metadata. So no crash and no missed write leaves a directory with a lower number than the metadata has.

@@ -1,4 +1,4 @@
-//! Decides at a start between several logs of one partition (`docs/adr/0067-log-directories.md`).
+//! Decides at a start between several logs of one partition (`docs/internals/design/disks.md`).
 
 use ringlog_base::{LeaderEpoch, Order, TopicPartition};
 use ringlog_log::dirs::choose_twin;

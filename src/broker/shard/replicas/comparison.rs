@@ -1,5 +1,5 @@
 //! Acts on a leader's comparison of logs: warns the operator, and asks the active controller to elect a follower with a longer
-//! log (`docs/adr/0029-incomplete-logs.md`).
+//! log (`docs/internals/design/failover.md`).
 
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};

@@ -1,4 +1,4 @@
-//! The broker's lease, as the leaders on this shard use it (`docs/adr/0075-leases.md`).
+//! The broker's lease, as the leaders on this shard use it (`docs/internals/design/failover.md`).
 
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedSet, TopicPartition};

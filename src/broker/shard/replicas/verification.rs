@@ -1,6 +1,6 @@
 //! Verifies transactions. A batch that begins a transaction in its partition waits until the transaction's coordinator
-//! has confirmed that the partition is part of it (KIP-890; row 65 of `docs/kafka-behaviour.md`). Later batches of the
-//! producer wait too, because their order must not change.
+//! has confirmed that the partition is part of it (KIP-890; row 65 of `docs/internals/kafka-behaviour.md`). Later
+//! batches of the producer wait too, because their order must not change.
 
 use super::effects::PendingEffects;
 use ringlog_base::limits::UNVERIFIED_BATCHES_PER_PRODUCER_MAX;

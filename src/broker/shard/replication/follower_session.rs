@@ -1,5 +1,5 @@
-//! A follower's side of a fetch session (`docs/adr/0049-fetch-sessions.md`): what the leader knows, which fetches are in
-//! flight, and when the next one is sent.
+//! A follower's side of a fetch session (`docs/internals/design/replication.md`): what the leader knows, which fetches
+//! are in flight, and when the next one is sent.
 
 use super::window::{Transfer, Window, WindowLimits};
 use ringlog_base::limits::PEER_PIPELINE_MAX;

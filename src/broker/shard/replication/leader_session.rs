@@ -1,5 +1,5 @@
-//! A leader's side of a fetch session (`docs/adr/0049-fetch-sessions.md`): what the follower has reported, what it was
-//! sent, and which partitions are read next.
+//! A leader's side of a fetch session (`docs/internals/design/replication.md`): what the follower has reported, what it
+//! was sent, and which partitions are read next.
 
 use super::review::Review;
 use super::serving_order::{ServingOrder, Turn};

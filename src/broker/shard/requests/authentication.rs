@@ -20,7 +20,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long the response to a failed login is delayed (row 125 of `docs/kafka-behaviour.md`).
+/// How long the response to a failed login is delayed (row 125 of `docs/internals/kafka-behaviour.md`).
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
 
 /// How long a new client has to authenticate. Clients give up after the same time (`request.timeout.ms`).

@@ -2,7 +2,7 @@
 //!
 //! Produce requests of a connection are processed concurrently, so that many of them share a flush. Any other request
 //! starts only when all earlier ones have their responses, and must have its own before the next one starts. Apache
-//! Kafka processes a connection's requests one after the other (row 7 of `docs/kafka-behaviour.md`).
+//! Kafka processes a connection's requests one after the other (row 7 of `docs/internals/kafka-behaviour.md`).
 //!
 //! `serve` has the tasks of a connection, and `gate` decides when a request may start.
 

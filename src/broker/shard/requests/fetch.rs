@@ -140,9 +140,9 @@ struct Fetch {
 }
 
 impl Fetch {
-    /// Whether the fetch needn't wait (rows 80 and 83 of `docs/kafka-behaviour.md`): there is an error, a diverging
-    /// epoch, or enough data. Or a partition has reached its own limit, so that more records wouldn't change the
-    /// response.
+    /// Whether the fetch needn't wait (rows 80 and 83 of `docs/internals/kafka-behaviour.md`): there is an error, a
+    /// diverging epoch, or enough data. Or a partition has reached its own limit, so that more records wouldn't change
+    /// the response.
     fn is_done(&self) -> bool {
         let final_answer =
             |reply: &ReadReply| !reply.error.is_ok() || reply.diverging.is_some() || reply.is_size_limited;

@@ -5,7 +5,8 @@ use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_storage::batches_within;
 
 /// Trims replies to the limits. Each shard may have returned a first batch that exceeds them, but only the first reply
-/// with records may do so (KIP-74). The other replies keep the batches that fit (row 78 of `docs/kafka-behaviour.md`).
+/// with records may do so (KIP-74). The other replies keep the batches that fit (row 78 of
+/// `docs/internals/kafka-behaviour.md`).
 pub(super) fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room: usize) {
     let mut first = true;
     for (reply, (_, op)) in replies.iter_mut().zip(reads) {

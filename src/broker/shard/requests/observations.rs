@@ -1,5 +1,5 @@
-//! What the requests of clients show for a diagnosis (`docs/adr/0045-conditions.md`): the errors that they get, and the
-//! habits of producers. All tables have a fixed size.
+//! What the requests of clients show for a diagnosis (`docs/internals/design/tools.md`): the errors that they get, and
+//! the habits of producers. All tables have a fixed size.
 
 use super::connection::{Connection, Ticket};
 use ringlog_api::api_name;

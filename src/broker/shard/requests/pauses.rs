@@ -1,5 +1,5 @@
 //! Lets large requests pause between their steps, so that the shard serves other clients, and makes them wait for
-//! memory (`docs/adr/0036-request-budgets.md`). A small request doesn't pause, and allocates nothing here.
+//! memory (`docs/internals/design/runtime.md`). A small request doesn't pause, and allocates nothing here.
 
 use super::Requests;
 use super::connection::{Connection, Ticket};

@@ -1,4 +1,4 @@
-//! Keeps clients from evading their quotas by reconnecting (`docs/adr/0039-strangers.md`).
+//! Keeps clients from evading their quotas by reconnecting (`docs/internals/design/runtime.md`).
 //!
 //! Throttling pauses a connection after a request, and a new connection has had no pause. So while a client is over a
 //! quota, these requests are held before they are processed:

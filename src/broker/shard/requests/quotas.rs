@@ -1,5 +1,5 @@
 //! Client quotas. A client that has used more than its quota is throttled: the response says for how long, and its
-//! connection isn't read meanwhile (row 8 of `docs/kafka-behaviour.md`).
+//! connection isn't read meanwhile (row 8 of `docs/internals/kafka-behaviour.md`).
 //!
 //! A client can have connections to several shards. Each shard measures what its own connections use, and reports it
 //! to the other shards, so that all of them compare the use of the whole broker with the quota. Bytes and times are
@@ -8,8 +8,8 @@
 //! rare and reported at once.
 //!
 //! A pause of one connection can't enforce `consumer_byte_rate`, because a client can open more connections. So while
-//! the quota is exceeded, fetches get no records (`docs/adr/0039-strangers.md`). `quota_holds` keeps new connections
-//! from evading the other quotas.
+//! the quota is exceeded, fetches get no records (`docs/internals/design/runtime.md`). `quota_holds` keeps new
+//! connections from evading the other quotas.
 //!
 //! Without quotas nothing is measured, and no report is sent.
 

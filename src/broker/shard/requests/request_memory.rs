@@ -1,5 +1,5 @@
 //! Counts the memory of large requests, and of responses that are built in steps, against the shard's memory for
-//! responses (`docs/adr/0036-request-budgets.md`).
+//! responses (`docs/internals/design/runtime.md`).
 //!
 //! Large requests must not make small requests wait. So large requests have two accounts, and only a part of each
 //! account counts against the memory that small requests wait for. The limits hold for each user:

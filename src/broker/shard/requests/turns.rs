@@ -1,4 +1,4 @@
-//! Lets the connections of a shard take turns (`docs/adr/0037-fair-turns.md`).
+//! Lets the connections of a shard take turns (`docs/internals/design/runtime.md`).
 //!
 //! Requests get one time slice in each event-loop iteration. So heartbeats, Raft and replication wait for a few
 //! milliseconds at most, however many requests there are. Requests that don't fit into the slice wait in a queue. A

@@ -1,5 +1,5 @@
-//! Share groups on this shard (`docs/adr/0047-share-groups.md`): the share partitions of the replicas that it leads, and
-//! the share sessions that hash to it. `ringlog-share` makes the decisions.
+//! Share groups on this shard (`docs/internals/design/groups.md`): the share partitions of the replicas that it leads,
+//! and the share sessions that hash to it. `ringlog-share` makes the decisions.
 //!
 //! | file | duty |
 //! |---|---|

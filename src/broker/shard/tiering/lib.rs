@@ -1,4 +1,4 @@
-//! The records that partitions have in an object store (`docs/adr/0055-tiered-storage.md`).
+//! The records that partitions have in an object store (`docs/internals/design/tiering.md`).
 //!
 //! | file | duty |
 //! |---|---|

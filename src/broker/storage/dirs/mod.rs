@@ -1,5 +1,5 @@
-//! A shard's logs in all log directories (`docs/adr/0067-log-directories.md`). Each directory has an engine of its own, which
-//! knows nothing of the others.
+//! A shard's logs in all log directories (`docs/internals/design/disks.md`). Each directory has an engine of its own,
+//! which knows nothing of the others.
 //!
 //! | file | duty |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Moves one log to another directory (`docs/adr/0067-log-directories.md`).
+//! Moves one log to another directory (`docs/internals/design/disks.md`).
 //!
 //! The log takes appends and serves reads all the time. In the last step, only the acknowledgements wait: the source keeps
 //! the new batches in memory, and they become durable in the target.

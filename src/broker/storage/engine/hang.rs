@@ -1,4 +1,4 @@
-//! Keeps a disk that hangs from holding up the broker's other disks (`docs/adr/0067-log-directories.md`).
+//! Keeps a disk that hangs from holding up the broker's other disks (`docs/internals/design/disks.md`).
 //!
 //! Its logs are stalled as on a full disk: they reject appends, and resume when the disk does.
 

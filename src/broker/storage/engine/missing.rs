@@ -1,5 +1,5 @@
-//! Waits for missing or unreadable files whose records no other copy has (`docs/adr/0014-damage.md`). A wait ends when a
-//! file returns, when another copy has the records after all, or when the operator gives the records up.
+//! Waits for missing or unreadable files whose records no other copy has (`docs/internals/design/disks.md`). A wait
+//! ends when a file returns, when another copy has the records after all, or when the operator gives the records up.
 //!
 //! Nothing here is durable. A restart finds the same files missing, and has forgotten every consent.
 

@@ -1,5 +1,5 @@
-//! Rebuilds the lost indexes of a shard in one pass over the journal (`docs/adr/0014-damage.md`). A segment for which that
-//! fails stays damaged, and its repair reports the cause.
+//! Rebuilds the lost indexes of a shard in one pass over the journal (`docs/internals/design/disks.md`). A segment for
+//! which that fails stays damaged, and its repair reports the cause.
 
 use super::shared::Engine;
 use crate::log::IndexJob;

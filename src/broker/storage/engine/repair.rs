@@ -1,4 +1,4 @@
-//! Repairs damaged segments with batches from other copies, one segment at a time (`docs/adr/0014-damage.md`).
+//! Repairs damaged segments with batches from other copies, one segment at a time (`docs/internals/design/disks.md`).
 //!
 //! A log can be read during a repair, except for the damaged batches. Only damage in the part that recovery scans keeps
 //! a log closed until it is repaired, because the state of producers and transactions depends on those batches.

@@ -3,7 +3,7 @@
 //! No durable record is at risk, and the lack may be temporary. If the journal can't take an entry, the logs whose
 //! appends wait for it are stalled. The appends stay in memory, and are written when there is space again. A log then
 //! takes new appends at once if the owner needs it urgently, and otherwise when the disk has ample room
-//! (`docs/adr/0030-full-disks.md`).
+//! (`docs/internals/design/disks.md`).
 //!
 //! Reads go on, and so does everything that frees space. The metadata log and the checkpoints that DeleteRecords and
 //! retention need get space from a reserve file (`reserve`). No batches are written meanwhile, because they would take

@@ -1,4 +1,5 @@
-//! Tells the bytes of a segment whose file is missing from the bytes that are damaged (`docs/adr/0014-damage.md`).
+//! Tells the bytes of a segment whose file is missing from the bytes that are damaged
+//! (`docs/internals/design/disks.md`).
 
 use super::PartitionLog;
 use super::segment::Segment;

@@ -1,5 +1,5 @@
-//! Repairs a damaged segment by rewriting it (`docs/adr/0014-damage.md`). Valid batches come from its own file and the journal, and
-//! damaged batches from other replicas. The new file replaces the old file in a single rename.
+//! Repairs a damaged segment by rewriting it (`docs/internals/design/disks.md`). Valid batches come from its own file
+//! and the journal, and damaged batches from other replicas. The new file replaces the old file in a single rename.
 //!
 //! If all batches are restored as they were, the new file equals the original. Otherwise positions in it differ, and it
 //! takes the form of a compacted segment, to which neither an older checkpoint nor the journal refers.

@@ -284,7 +284,7 @@ impl SortJob {
     }
 
     /// Makes the written bytes durable. Each file is flushed, because no other flush covers blocks that it shares with a
-    /// copy (`docs/adr/0030-full-disks.md`).
+    /// copy (`docs/internals/design/disks.md`).
     ///
     /// # Errors
     /// A flush failed.

@@ -1,4 +1,5 @@
-//! Searches the log for the first record with at least a given timestamp (rows 95 and 96 of `docs/kafka-behaviour.md`).
+//! Searches the log for the first record with at least a given timestamp (rows 95 and 96 of
+//! `docs/internals/kafka-behaviour.md`).
 
 use super::reader::{BatchCursor, SegmentReader};
 use super::segment::Segment;

@@ -1,4 +1,4 @@
-//! Durable truncation of a log's end, or of the whole log (rule R9 in `docs/kafka-behaviour.md`).
+//! Durable truncation of a log's end, or of the whole log (rule R9 in `docs/internals/kafka-behaviour.md`).
 //!
 //! The truncated batches are valid. If they were still on the device after other batches were appended before them, a
 //! restart could take them for a part of the log. So a truncation removes every trace of them, in this order:

@@ -1,8 +1,8 @@
 //! Ordered maps, ordered sets and sorting that compile to little code.
 //!
 //! The standard library compiles a whole B-tree for each type of entry, and a whole sorting algorithm for each comparison.
-//! Those copies were 30 % of Ringlog's machine code (`docs/adr/0031-packages.md`). The methods here have the names and
-//! the behaviour of `BTreeMap` and `BTreeSet`, except that a reversed range is empty.
+//! Those copies were 30 % of Ringlog's machine code (`docs/internals/design/code.md`). The methods here have the names
+//! and the behaviour of `BTreeMap` and `BTreeSet`, except that a reversed range is empty.
 
 mod iter;
 mod map;

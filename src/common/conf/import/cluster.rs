@@ -161,7 +161,7 @@ impl Import<'_> {
         if value("ssl.keystore.location").is_none() || value("ssl.truststore.location").is_none() {
             self.open.push(format!(
                 "peer.ssl.keystore.location and peer.ssl.truststore.location: Kafka's brokers encrypt their traffic \
-                 (listener {listener}). To keep that, name files here (docs/security.md)"
+                 (listener {listener}). To keep that, name files here (docs/guide/security.md)"
             ));
             return;
         }

@@ -67,7 +67,7 @@ impl<'a> Import<'a> {
         let more = if is_closed { "" } else { ", and set peer.secret.file to it on every node" };
         self.open.push(format!(
             "peer.secret.file: create a secret for the nodes of the cluster in {PEER_SECRET_FILE}{more} \
-             (docs/security.md)"
+             (docs/guide/security.md)"
         ));
     }
 

@@ -1,5 +1,5 @@
 //! Describes topic and broker settings for DescribeConfigs: each with its value, its source and its synonyms
-//! (`docs/kafka-behaviour.md`, row 25).
+//! (`docs/internals/kafka-behaviour.md`, row 25).
 
 use super::table::{TOPIC_KEYS, TopicConfigKey};
 use crate::dynamic::{

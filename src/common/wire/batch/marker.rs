@@ -32,7 +32,7 @@ impl EndMarker {
         let mut key = [0; 4];
         key[2..].copy_from_slice(&kind.to_be_bytes());
         // The value contains a version and the coordinator's epoch. Clients' decoders expect all six bytes
-        // (`docs/kafka-behaviour.md`, row 69).
+        // (`docs/internals/kafka-behaviour.md`, row 69).
         let mut value = [0; 6];
         value[2..].copy_from_slice(&self.coordinator_epoch.to_be_bytes());
         BatchBuilder::new(super::Codec::None, now_ms)

@@ -1,8 +1,9 @@
 //! Validation of batches from clients, independent of the topic's settings.
 //!
-//! The rules are in `docs/kafka-behaviour.md`, rows 32 to 35 and 41 to 42. A batch may break several rules, so the
-//! checks are in the same order as in Apache Kafka (`ProduceRequest`, `UnifiedLog`, `LogValidator`). Every record is
-//! checked, even in compressed batches, because a record that can't be read would stop all consumers of the partition.
+//! The rules are in `docs/internals/kafka-behaviour.md`, rows 32 to 35 and 41 to 42. A batch may break several rules,
+//! so the checks are in the same order as in Apache Kafka (`ProduceRequest`, `UnifiedLog`, `LogValidator`). Every
+//! record is checked, even in compressed batches, because a record that can't be read would stop all consumers of the
+//! partition.
 
 use super::header::{BatchMeta, Codec, LENGTH_END};
 use super::record_source::visit_summaries;

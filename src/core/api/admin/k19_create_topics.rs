@@ -1,7 +1,7 @@
 //! CreateTopics (key 19), versions 2 to 7: creates topics.
 //!
 //! The response is sent when every shard has the partitions, so a client can produce at once (row 16). Kafka's
-//! behaviour is described in `docs/kafka-behaviour.md`, rows 20 to 22.
+//! behaviour is described in `docs/internals/kafka-behaviour.md`, rows 20 to 22.
 
 use super::many_settings::{self, Changed, Named, change_in_parts};
 use super::{Api, Context, Plan};

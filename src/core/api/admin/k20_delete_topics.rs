@@ -1,6 +1,7 @@
 //! DeleteTopics (key 20), versions 1 to 6: deletes topics by name, or from version 6 on also by ID.
 //!
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, row 23. There are no deviations from Apache Kafka.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, row 23. There are no deviations from Apache
+//! Kafka.
 
 use super::{Api, Context, Plan, denial, error_and_message};
 use crate::steps;

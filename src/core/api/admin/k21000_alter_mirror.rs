@@ -1,5 +1,5 @@
 //! AlterMirror (key 21000), version 0: creates, changes, promotes and deletes a mirror. The API is Ringlog's own
-//! (`docs/mirrors.md`). It needs Alter on the cluster, because a mirror creates topics, offsets and ACLs.
+//! (`docs/guide/mirrors.md`). It needs Alter on the cluster, because a mirror creates topics, offsets and ACLs.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use ringlog_security::acl::AclOperation;

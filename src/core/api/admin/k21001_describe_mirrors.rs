@@ -1,5 +1,5 @@
 //! DescribeMirrors (key 21001), version 0: the settings of mirrors without their credentials, and the lag and the
-//! problems of their topics. The API is Ringlog's own (`docs/mirrors.md`). It needs Describe on the cluster.
+//! problems of their topics. The API is Ringlog's own (`docs/guide/mirrors.md`). It needs Describe on the cluster.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use ringlog_security::acl::AclOperation;

@@ -1,5 +1,6 @@
-//! ReadAuditLog (key 21003), version 0: a page of this broker's audit log. This API is Ringlog's own (`docs/audit.md`).
-//! The log names everything, so reading it needs Alter on the cluster, with which a user can grant any right.
+//! ReadAuditLog (key 21003), version 0: a page of this broker's audit log. This API is Ringlog's own
+//! (`docs/guide/audit.md`). The log names everything, so reading it needs Alter on the cluster, with which a user can
+//! grant any right.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use ringlog_base::ErrorCode;

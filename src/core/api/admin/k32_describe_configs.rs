@@ -1,8 +1,8 @@
 //! DescribeConfigs (key 32), versions 1 to 4: returns the settings of topics, groups and this broker, and their
 //! sources.
 //!
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 25 and 26. Resource types are 2 topic, 4 broker, 8
-//! broker loggers and 32 consumer group. Others are error 42.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 25 and 26. Resource types are 2 topic, 4
+//! broker, 8 broker loggers and 32 consumer group. Others are error 42.
 //!
 //! Deviations from Apache Kafka: for a broker or a group, only Ringlog's own keys and those of Kafka's that have an
 //! effect here are returned. Client metrics aren't supported yet.

@@ -1,8 +1,8 @@
 //! AlterConfigs (key 33), versions 0 to 2: replaces all settings of a topic or group, or all dynamic settings of a
 //! broker.
 //!
-//! A resource's settings are all checked before any is changed (`docs/kafka-behaviour.md`, row 27). The deviations are
-//! those of IncrementalAlterConfigs.
+//! A resource's settings are all checked before any is changed (`docs/internals/kafka-behaviour.md`, row 27). The
+//! deviations are those of IncrementalAlterConfigs.
 
 use super::config_resource::{
     Alteration, ConfigResult, alter, authorize, check, check_names, normalize, resolve_target,

@@ -1,4 +1,4 @@
-//! CreatePartitions (key 37), versions 0 to 3: adds partitions to topics (`docs/kafka-behaviour.md`, row 24).
+//! CreatePartitions (key 37), versions 0 to 3: adds partitions to topics (`docs/internals/kafka-behaviour.md`, row 24).
 //!
 //! Deviation from Apache Kafka: requests for `__consumer_offsets` and `__transaction_state` are refused. With more
 //! partitions, groups would map to other partitions and lose their offsets.

@@ -2,8 +2,8 @@
 //! live replica (KIP-460).
 //!
 //! A null list asks for all partitions, and the response leaves out those that need no election
-//! (`docs/kafka-behaviour.md`, row 30). An unclean election may lose acknowledged records, so it is logged. There are
-//! no deviations from Apache Kafka.
+//! (`docs/internals/kafka-behaviour.md`, row 30). An unclean election may lose acknowledged records, so it is logged.
+//! There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use crate::steps;

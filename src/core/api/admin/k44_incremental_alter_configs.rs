@@ -1,7 +1,8 @@
 //! IncrementalAlterConfigs (key 44), versions 0 and 1: changes single settings of topics, groups and brokers (KIP-339).
 //!
 //! The operations are set, delete, append and subtract. A resource's settings are all checked before any is changed
-//! (`docs/kafka-behaviour.md`, row 27). If several clients change the same resource, all their changes are kept.
+//! (`docs/internals/kafka-behaviour.md`, row 27). If several clients change the same resource, all their changes are
+//! kept.
 //!
 //! Deviations from Apache Kafka:
 //! - A broker setting that Ringlog doesn't know is rejected. Kafka keeps it for plugins.

@@ -1,8 +1,8 @@
 //! ListPartitionReassignments (key 46), version 0: lists the reassignments in progress (KIP-455).
 //!
-//! Partitions that aren't being moved or don't exist are left out (`docs/kafka-behaviour.md`, row 29). Deviation from
-//! Apache Kafka: the response to a client without permission has no partitions. Apache Kafka repeats those of the
-//! request.
+//! Partitions that aren't being moved or don't exist are left out (`docs/internals/kafka-behaviour.md`, row 29).
+//! Deviation from Apache Kafka: the response to a client without permission has no partitions. Apache Kafka repeats
+//! those of the request.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use crate::steps;

@@ -1,5 +1,5 @@
 //! DescribeCluster (key 60), versions 0 to 2: returns the cluster ID, the controller and the brokers
-//! (`docs/kafka-behaviour.md`, row 31).
+//! (`docs/internals/kafka-behaviour.md`, row 31).
 //!
 //! If the client asks for controllers (endpoint type 2), a broker's listener returns error 114, as in Kafka.
 

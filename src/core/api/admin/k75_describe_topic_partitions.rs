@@ -1,5 +1,5 @@
 //! DescribeTopicPartitions (key 75), version 0: describes topics in the order of their names, in pages (KIP-966; see
-//! `docs/kafka-behaviour.md`, row 29).
+//! `docs/internals/kafka-behaviour.md`, row 29).
 
 use super::k03_metadata::{offline, shown_leader};
 use super::{Api, Context, OPERATIONS_UNASKED, Plan};

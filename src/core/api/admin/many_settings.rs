@@ -1,4 +1,4 @@
-//! Lets a request name each setting of each topic once, as MirrorMaker 2 does (`docs/adr/0036-request-budgets.md`).
+//! Lets a request name each setting of each topic once, as MirrorMaker 2 does (`docs/internals/design/runtime.md`).
 //!
 //! Decoded settings take ten times the memory of their bytes. So a request that exceeds its memory limit is decoded
 //! again, one resource at a time, and the topics' settings are dropped. They stay in the frame, and are decoded for a

@@ -1,5 +1,5 @@
 //! OffsetCommit (key 8), versions 2 to 10: stores the offsets up to which a group has read. Kafka's behaviour is
-//! described in `docs/kafka-behaviour.md`, row 108. There are no deviations from Apache Kafka.
+//! described in `docs/internals/kafka-behaviour.md`, row 108. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinators, reply_error, split_commit};
 use ringlog_base::{ErrorCode, PartitionIndex};

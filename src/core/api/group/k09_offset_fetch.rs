@@ -1,5 +1,5 @@
 //! OffsetFetch (key 9), versions 1 to 10: returns the committed offsets of groups. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, row 109; row 75 for `require_stable`.
+//! `docs/internals/kafka-behaviour.md`, row 109; row 75 for `require_stable`.
 //!
 //! Deviations from Apache Kafka:
 //! - A partition that is named twice for a group is answered once.

@@ -1,5 +1,5 @@
 //! JoinGroup (key 11), versions 0 to 9: a member joins its group or joins it again. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, rows 100 to 103, 106.
+//! `docs/internals/kafka-behaviour.md`, rows 100 to 103, 106.
 //!
 //! Deviation from Apache Kafka: more than `PROTOCOLS_MAX` protocols are error 42.
 

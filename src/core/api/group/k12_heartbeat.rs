@@ -1,5 +1,5 @@
 //! Heartbeat (key 12), versions 0 to 4: keeps a group member's session alive. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, row 104.
+//! `docs/internals/kafka-behaviour.md`, row 104.
 //!
 //! While the coordinator loads its log every heartbeat succeeds, as in Apache Kafka. The session timeouts of members
 //! start again when the log is loaded.

@@ -1,5 +1,5 @@
 //! LeaveGroup (key 13), versions 0 to 5: members leave a group, or a tool removes them. Kafka's behaviour is described
-//! in `docs/kafka-behaviour.md`, row 107. There are no deviations from Apache Kafka.
+//! in `docs/internals/kafka-behaviour.md`, row 107. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, reply_error};
 use ringlog_group::call::{GroupOp, GroupReply};

@@ -1,5 +1,6 @@
 //! SyncGroup (key 14), versions 0 to 5: the group's leader sends the assignment, and every member gets its part of it.
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, row 105. There are no deviations from Apache Kafka.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, row 105. There are no deviations from Apache
+//! Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, reply_error};
 use ringlog_base::ErrorCode;

@@ -1,5 +1,5 @@
 //! DescribeGroups (key 15), versions 0 to 6: returns the state and members of groups. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, row 111.
+//! `docs/internals/kafka-behaviour.md`, row 111.
 //!
 //! Deviation from Apache Kafka: groups that don't fit into the response are error 14, so that clients ask for them again.
 

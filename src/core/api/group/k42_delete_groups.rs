@@ -1,5 +1,5 @@
 //! DeleteGroups (key 42), versions 0 to 3: deletes empty groups and their offsets. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
+//! `docs/internals/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call, reply_error, send_calls};
 use crate::steps;

@@ -1,5 +1,5 @@
 //! OffsetDelete (key 47), version 0: deletes committed offsets of a group, for topics that no member reads. Kafka's
-//! behaviour is described in `docs/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
+//! behaviour is described in `docs/internals/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, reply_error};
 use crate::{Authorized, authorize_topics, resolve_by_name};

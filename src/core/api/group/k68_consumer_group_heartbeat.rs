@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat (key 68), versions 0 and 1: a member of the consumer protocol (KIP-848) joins, stays in the
 //! group, receives assignments and leaves. A classic group becomes a consumer group when the first of these members
-//! joins. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 115, 116.
+//! joins. Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 115, 116.
 //!
 //! Deviations from Apache Kafka:
 //! - The heartbeat that requires a new assignment computes it before it is answered, unless the group is large. Apache

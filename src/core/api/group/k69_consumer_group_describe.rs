@@ -1,5 +1,6 @@
 //! ConsumerGroupDescribe (key 69), versions 0 and 1: returns the members of a consumer group with their current and
-//! target assignments. A classic group is error 69; tools then use DescribeGroups (`docs/kafka-behaviour.md`, row 110).
+//! target assignments. A classic group is error 69; tools then use DescribeGroups (`docs/internals/kafka-behaviour.md`,
+//! row 110).
 //!
 //! Deviation from Apache Kafka: groups that don't fit into the response are error 14, so that clients ask for them again.
 

@@ -1,6 +1,6 @@
 //! StreamsGroupHeartbeat (key 88), versions 0 and 1: a thread of Kafka Streams joins its group, receives tasks, and leaves
-//! (KIP-1071). Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 138 and 139, and the deviations in
-//! `docs/streams.md`.
+//! (KIP-1071). Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 138 and 139, and the
+//! deviations in `docs/guide/streams.md`.
 
 use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use crate::admin::k19_create_topics::create_each;

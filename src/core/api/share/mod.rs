@@ -1,4 +1,4 @@
-//! The APIs of share groups (KIP-932, `docs/queues.md`).
+//! The APIs of share groups (KIP-932, `docs/guide/queues.md`).
 //!
 //! Requests about a group go to its coordinator, like those about other groups. ShareFetch and ShareAcknowledge go to the
 //! leaders of the partitions. Kafka's APIs 83 to 87 aren't served, because only Kafka's brokers send them.

@@ -1,7 +1,7 @@
 //! InitProducerId (key 22), versions 0 to 5: gives an idempotent producer an ID. A transactional producer gets the ID
 //! that belongs to its transactional ID, and a new epoch that fences its predecessors. Kafka's behaviour is described
-//! in `docs/kafka-behaviour.md`, rows 57 and 60 to 62. Version 6 (two-phase commit, KIP-939) isn't stable in Apache
-//! Kafka. There are no deviations from Apache Kafka.
+//! in `docs/internals/kafka-behaviour.md`, rows 57 and 60 to 62. Version 6 (two-phase commit, KIP-939) isn't stable in
+//! Apache Kafka. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, error_for_version, reply_error, with_new_producer_id};
 use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};

@@ -1,6 +1,7 @@
 //! AddPartitionsToTxn (key 24), versions 0 to 5: adds partitions to a transaction. Versions 0 to 3 are for clients.
 //! Versions 4 and 5 are for brokers, which verify or add partitions of many transactions at once (KIP-890). Kafka's
-//! behaviour is described in `docs/kafka-behaviour.md`, rows 63, 65, 67. There are no deviations from Apache Kafka.
+//! behaviour is described in `docs/internals/kafka-behaviour.md`, rows 63, 65, 67. There are no deviations from Apache
+//! Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, call_coordinators, error_for_version, reply_error};
 use crate::{resolve_by_name, steps};

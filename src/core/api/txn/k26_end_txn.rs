@@ -1,6 +1,6 @@
 //! EndTxn (key 26), versions 0 to 5: commits or aborts a transaction. From version 5 on this also raises the producer
 //! epoch, and the response has the producer ID and epoch for the next transaction (KIP-890). Kafka's behaviour is
-//! described in `docs/kafka-behaviour.md`, rows 63, 64, 76. There are no deviations from Apache Kafka.
+//! described in `docs/internals/kafka-behaviour.md`, rows 63, 64, 76. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, error_for_version, reply_error, with_new_producer_id};
 use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};

@@ -1,6 +1,6 @@
 //! WriteTxnMarkers (key 27), versions 1 and 2: writes transaction markers to partitions, as `kafka-transactions abort`
 //! requests. Ringlog's own coordinators send their markers over the peer protocol instead. Kafka's behaviour is
-//! described in `docs/kafka-behaviour.md`, rows 68, 69, 77. There are no deviations from Apache Kafka.
+//! described in `docs/internals/kafka-behaviour.md`, rows 68, 69, 77. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
 use crate::{resolve_led_by_name, steps};

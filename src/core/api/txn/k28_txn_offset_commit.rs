@@ -1,7 +1,7 @@
 //! TxnOffsetCommit (key 28), versions 0 to 6: commits offsets that take effect when the transaction is committed.
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 68, 74, 75. Up to version 4 the client adds the
-//! group to its transaction beforehand. From version 5 on the broker does that here (KIP-890). There are no deviations
-//! from Apache Kafka.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 68, 74, 75. Up to version 4 the client
+//! adds the group to its transaction beforehand. From version 5 on the broker does that here (KIP-890). There are no
+//! deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, reply_error, txn_partition};
 use crate::group::{group_partition, local_group_partition, split_commit};

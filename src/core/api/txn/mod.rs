@@ -100,7 +100,7 @@ fn reply_error(reply: &TxnReply) -> ErrorCode {
 }
 
 /// Replaces PRODUCER_FENCED (90) by INVALID_PRODUCER_EPOCH (47) for clients below `version`, which don't know it
-/// (`docs/kafka-behaviour.md`, row 62).
+/// (`docs/internals/kafka-behaviour.md`, row 62).
 fn error_for_version(version: i16, current: i16, error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if current < version => ErrorCode::InvalidProducerEpoch,
@@ -109,7 +109,8 @@ fn error_for_version(version: i16, current: i16, error: ErrorCode) -> ErrorCode 
 }
 
 /// Calls `then` with a new producer ID, or with `None` if no ID is available now. IDs come from a block that the active
-/// controller gave to this shard. The controller never gives out an ID twice (`docs/kafka-behaviour.md`, row 57).
+/// controller gave to this shard. The controller never gives out an ID twice (`docs/internals/kafka-behaviour.md`, row
+/// 57).
 fn with_new_producer_id(
     context: &Context<'_>,
     then: impl FnOnce(&Context<'_>, Option<ProducerId>) -> Plan + 'static,

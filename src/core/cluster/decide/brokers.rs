@@ -240,7 +240,7 @@ enum Disk {
 /// no replica is in sync:
 ///
 /// - It has kept its disk, and is the last eligible replica. No complete replica is left to wait for. After its election it
-///   compares its log with the others, and the longest log leads (`docs/adr/0043-replicated.md`).
+///   compares its log with the others, and the longest log leads (`docs/internals/design/replication.md`).
 /// - Its disk is empty. The replica is marked as offline, so it can't lead before the broker has found its log.
 /// - It has an earlier disk, and the replica is offline. This may be the disk that the replica has waited for.
 fn drop_lossy_replica(state: &ClusterState, id: NodeId, disk: Disk) -> Vec<MetadataRecord> {

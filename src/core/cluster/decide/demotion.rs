@@ -1,4 +1,4 @@
-//! Takes half-broken brokers out of the partitions that work without them (`docs/adr/0050-half-broken-brokers.md`).
+//! Takes half-broken brokers out of the partitions that work without them (`docs/internals/design/failover.md`).
 
 use super::Decided;
 use super::brokers::find_broker_with_epoch;

@@ -1,4 +1,5 @@
-//! Limits replicas to what the brokers have memory for, and keeps one user from exhausting a limit (`docs/memory.md`).
+//! Limits replicas to what the brokers have memory for, and keeps one user from exhausting a limit
+//! (`docs/guide/memory.md`).
 
 use super::{Decided, refuse};
 use crate::authors::{Author, Authored};

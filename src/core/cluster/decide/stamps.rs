@@ -1,5 +1,5 @@
 //! Keeps the last stamp of each log directory. A directory with a lower stamp is an older copy of itself
-//! (`docs/adr/0029-incomplete-logs.md`).
+//! (`docs/internals/design/failover.md`).
 
 use super::brokers::find_broker_with_epoch;
 use super::{Decided, refuse};

@@ -1,5 +1,5 @@
 //! Moves the leadership from a replica that has found its log incomplete to a follower with a longer log
-//! (`docs/adr/0029-incomplete-logs.md`).
+//! (`docs/internals/design/failover.md`).
 
 use crate::command::Succession;
 use crate::entry::{PartitionEntry, without};

@@ -1,5 +1,5 @@
 //! Decides which brokers are half broken, from what their heartbeats report about real work
-//! (`docs/adr/0050-half-broken-brokers.md`).
+//! (`docs/internals/design/failover.md`).
 //!
 //! One node judges all reports, so two brokers can't accuse each other in turn. A symptom counts only if it singles a broker
 //! out: moving leaders doesn't help if all disks are slow, or all links are bad.

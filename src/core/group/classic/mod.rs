@@ -3,7 +3,7 @@
 //! all work the same way.
 //!
 //! Source: Apache Kafka 4's `ClassicGroup` and the classic half of `GroupMetadataManager`; see
-//! `docs/kafka-behaviour.md`, rows 100 to 108.
+//! `docs/internals/kafka-behaviour.md`, rows 100 to 108.
 
 mod join;
 mod leave;

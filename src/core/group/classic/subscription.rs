@@ -7,8 +7,8 @@ use ringlog_base::memory::name_hash;
 
 impl ClassicGroup {
     /// The hashes of the topics of this generation's members. `None` if the members aren't consumers or if a member's metadata isn't
-    /// in the consumers' format. Metadata of other protocol types is never decoded (`docs/kafka-behaviour.md`,
-    /// row 117).
+    /// in the consumers' format. Metadata of other protocol types is never decoded
+    /// (`docs/internals/kafka-behaviour.md`, row 117).
     pub(super) fn subscription(&self) -> Option<Box<[u32]>> {
         if self.protocol_type.as_deref() != Some(CONSUMER) {
             return None;

@@ -1,6 +1,6 @@
-//! Members of the classic protocol in a consumer group (`docs/kafka-behaviour.md`, row 116). A heartbeat tells them to
-//! rejoin. They then send JoinGroup with the partitions that they own, and fetch their new assignment with SyncGroup.
-//! The coordinator computes the assignment, so there is no leader.
+//! Members of the classic protocol in a consumer group (`docs/internals/kafka-behaviour.md`, row 116). A heartbeat
+//! tells them to rejoin. They then send JoinGroup with the partitions that they own, and fetch their new assignment
+//! with SyncGroup. The coordinator computes the assignment, so there is no leader.
 
 use super::members::{ConsumerMember, MEMBER_BYTES, Members};
 use super::{ConsumerGroup, MemberAssignment, OwnedPartitions, Topics, name_bytes};

@@ -3,7 +3,7 @@
 //! other members have revoked. Members of the classic protocol can take part and take the same steps by rejoining.
 //!
 //! Source: `ConsumerGroup`, `CurrentAssignmentBuilder` and the consumer half of `GroupMetadataManager` of Apache Kafka
-//! 4; see `docs/kafka-behaviour.md`, rows 115 and 116.
+//! 4; see `docs/internals/kafka-behaviour.md`, rows 115 and 116.
 
 mod assign;
 mod classic;

@@ -1,5 +1,5 @@
 //! Packs the offsets of groups without members, and drops their rebalance histories, before the memory pool refuses a
-//! new group (`docs/adr/0063-idle-groups.md`).
+//! new group (`docs/internals/design/groups.md`).
 //!
 //! A coordinator can't free the memory of the other coordinators that share the pool. So all of them begin while the
 //! pool still has room.

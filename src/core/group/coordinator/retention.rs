@@ -1,5 +1,5 @@
 //! Expiry of committed offsets, and removal of groups that are empty and have no offsets left
-//! (`docs/kafka-behaviour.md`, row 114).
+//! (`docs/internals/kafka-behaviour.md`, row 114).
 //!
 //! Millions of offsets may expire together, or belong to one deleted topic. They are removed in short steps, and a step
 //! waits until the tombstones of the step before are durable.

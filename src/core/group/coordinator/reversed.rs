@@ -1,5 +1,5 @@
 //! The offsets of topics that had their consumers here, and that a reversal has turned into copies
-//! (`docs/adr/0059-reversal.md`).
+//! (`docs/internals/design/mirrors.md`).
 
 use super::GroupCoordinator;
 use super::fetch::is_of_topic;

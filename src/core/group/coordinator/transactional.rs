@@ -1,5 +1,5 @@
 //! TxnOffsetCommit, and the end of transactions. Offsets of a transaction take effect with its commit marker
-//! (`docs/kafka-behaviour.md`, rows 68, 74 and 75).
+//! (`docs/internals/kafka-behaviour.md`, rows 68, 74 and 75).
 
 use super::GroupCoordinator;
 use super::commit::OffsetToCommit;

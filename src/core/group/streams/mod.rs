@@ -13,7 +13,7 @@
 //! | `endpoints` | what interactive queries see of the group |
 //! | `records` | the group in `__consumer_offsets` |
 //!
-//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 138 and 139.
+//! Kafka's behaviour is described in `docs/internals/kafka-behaviour.md`, rows 138 and 139.
 
 mod assigning;
 mod describe;

@@ -242,7 +242,7 @@ impl History {
     }
 
     /// Simulates a reader that gets the list of aborted transactions from the log. It must skip exactly their records
-    /// (`docs/kafka-behaviour.md`, rows 71 and 72).
+    /// (`docs/internals/kafka-behaviour.md`, rows 71 and 72).
     fn check_aborted(&self, after: &[Seen], stable: Offset) {
         let told = self.producers.transactions().aborted(0, stable);
         let mut told: Vec<(Offset, i64)> = told.map(|one| (one.first_offset, one.producer_id.0)).collect();

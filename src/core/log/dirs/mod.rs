@@ -1,4 +1,4 @@
-//! The decisions about a broker's several log directories (`docs/adr/0067-log-directories.md`).
+//! The decisions about a broker's several log directories (`docs/internals/design/disks.md`).
 //!
 //! | file | decides |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! The journal (`docs/adr/0048-write-once.md`). Every batch becomes durable in the journal, and may stay there for its
-//! whole life.
+//! The journal (`docs/internals/design/journal.md`). Every batch becomes durable in the journal, and may stay there for
+//! its whole life.
 //!
 //! A shard writes to a few lanes, which keep records of different lifetimes apart. In each run of the broker, each lane
 //! gets a new chain of files. A file is a sequence of entries, and an entry has the batches of one group commit.

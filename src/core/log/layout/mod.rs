@@ -1,4 +1,4 @@
-//! Where the bytes of a segment are, and its index (`docs/adr/0048-write-once.md`).
+//! Where the bytes of a segment are, and its index (`docs/internals/design/journal.md`).
 //!
 //! A segment is one range of bytes, and each byte has its position from its append on. The bytes in its spans are in the
 //! journal. All others are in the segment's file, at their positions.

@@ -1,4 +1,4 @@
-//! Decides what a shard writes, copies, frees and erases next (`docs/adr/0048-write-once.md`). The storage engine
+//! Decides what a shard writes, copies, frees and erases next (`docs/internals/design/journal.md`). The storage engine
 //! describes its state about once a second, and performs the answers.
 //!
 //! | module | question |

@@ -1,4 +1,4 @@
-//! Plans how readers get small batches from the journal (`docs/adr/0048-write-once.md`).
+//! Plans how readers get small batches from the journal (`docs/internals/design/journal.md`).
 //!
 //! The batches of many logs lie mixed, so reading log by log would pass over the same blocks again and again. Instead,
 //! each place at which a log is being read has a cursor. A sweep goes through a stretch of the journal once, in the order

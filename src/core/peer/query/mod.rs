@@ -1,5 +1,5 @@
 //! Queries for the state of a broker's shards, as shown to operators, and their answers
-//! (`docs/adr/0033-typed-queries.md`). The same types go to the shards of this node and, encoded, to other brokers.
+//! (`docs/internals/design/tools.md`). The same types go to the shards of this node and, encoded, to other brokers.
 
 mod codec;
 mod handle;

@@ -3,11 +3,11 @@
 //! flushed. Live brokers are fenced, and one broker loses its disk or gets an old snapshot of it back. A
 //! seed replays a run exactly.
 //!
-//! Every step checks these invariants of `docs/kafka-behaviour.md`: I1 (an elected leader has all acknowledged
-//! records), I2 (so has every replica that may be elected, and durably), I4 (logs are equal below the high watermark),
-//! I6 (what a consumer has read doesn't change), I8 (no acknowledged record is lost) and I15 (the high watermark isn't
-//! beyond the end of the log). In the end the faults stop, and I17 must hold: all logs become equal and all replicas
-//! are in sync.
+//! Every step checks these invariants of `docs/internals/kafka-behaviour.md`: I1 (an elected leader has all
+//! acknowledged records), I2 (so has every replica that may be elected, and durably), I4 (logs are equal below the high
+//! watermark), I6 (what a consumer has read doesn't change), I8 (no acknowledged record is lost) and I15 (the high
+//! watermark isn't beyond the end of the log). In the end the faults stop, and I17 must hold: all logs become equal and
+//! all replicas are in sync.
 //!
 //! With `Durability::Replicated` the same holds until the last replica that may be elected crashes (`crashes`).
 

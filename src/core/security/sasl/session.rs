@@ -28,7 +28,7 @@ const API_VERSIONS: i16 = 18;
 const SASL_AUTHENTICATE: i16 = 36;
 
 /// The minimum time between two re-authentications of a client, because each authentication is expensive
-/// (`docs/kafka-behaviour.md`, row 130).
+/// (`docs/internals/kafka-behaviour.md`, row 130).
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The answer to a SaslHandshake request.

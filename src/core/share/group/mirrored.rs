@@ -1,4 +1,4 @@
-//! The start offsets that a mirror has read at its source (`docs/adr/0053-mirrors.md`).
+//! The start offsets that a mirror has read at its source (`docs/internals/design/mirrors.md`).
 //!
 //! No leader may open a mirrored state before its topic is promoted, because the source's members still do the same jobs.
 //! So the state never has progress of its own, and the mirror can replace it at any time.

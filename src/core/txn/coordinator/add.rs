@@ -1,5 +1,5 @@
-//! Adds partitions to transactions, and verifies that partitions belong to a transaction (`docs/kafka-behaviour.md`,
-//! rows 63, 65 and 67).
+//! Adds partitions to transactions, and verifies that partitions belong to a transaction
+//! (`docs/internals/kafka-behaviour.md`, rows 63, 65 and 67).
 
 use super::{NamedPartition, Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, Protocol, TxnReply};

@@ -1,5 +1,5 @@
-//! Describes and lists transactions for tools, and expires unused transactional IDs (`docs/kafka-behaviour.md`,
-//! row 73).
+//! Describes and lists transactions for tools, and expires unused transactional IDs
+//! (`docs/internals/kafka-behaviour.md`, row 73).
 
 use super::{Timer, TxnCoordinator, record};
 use crate::call::{Filter, TxnReply};

@@ -1,4 +1,4 @@
-//! Ends transactions on request of the client: EndTxn (`docs/kafka-behaviour.md`, rows 63, 64 and 76).
+//! Ends transactions on request of the client: EndTxn (`docs/internals/kafka-behaviour.md`, rows 63, 64 and 76).
 
 use super::{Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, Protocol, TxnReply};

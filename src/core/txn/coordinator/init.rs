@@ -1,5 +1,5 @@
 //! Handles InitProducerId with a transactional ID, and transactions that exceed their timeout
-//! (`docs/kafka-behaviour.md`, rows 60 to 62 and 73).
+//! (`docs/internals/kafka-behaviour.md`, rows 60 to 62 and 73).
 
 use super::{Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, TxnReply};

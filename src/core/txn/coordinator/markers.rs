@@ -1,5 +1,5 @@
 //! Completes transactions whose outcome is decided: writes markers to their partitions, and retries until every
-//! partition has its marker (`docs/kafka-behaviour.md`, row 68).
+//! partition has its marker (`docs/internals/kafka-behaviour.md`, row 68).
 
 use super::{NamedPartition, PendingOutput, Timer, TxnCoordinator};
 use crate::call::Protocol;

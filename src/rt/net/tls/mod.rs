@@ -1,4 +1,4 @@
-//! TLS between a socket and the framing, by rustls (`docs/adr/0017-tls.md`).
+//! TLS between a socket and the framing, by rustls (`docs/internals/design/security.md`).
 //!
 //! | file | duty |
 //! |---|---|

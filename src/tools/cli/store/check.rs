@@ -57,7 +57,7 @@ async fn step(what: &str, attempt: impl Future<Output = Result<bool, ObjectError
                 }
                 ObjectErrorKind::NotFound => "Check that the bucket exists; Ringlog doesn't create it",
                 _ => {
-                    "Check the endpoint, the region and the credentials in the environment (docs/tiered-storage.md)"
+                    "Check the endpoint, the region and the credentials in the environment (docs/guide/tiered-storage.md)"
                 }
             };
             format!("{error}. {advice}")

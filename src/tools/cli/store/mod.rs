@@ -1,4 +1,4 @@
-//! `ringlog store` and `ringlog restore` (`docs/restore.md`). They speak to the object store, and to no broker.
+//! `ringlog store` and `ringlog restore` (`docs/guide/restore.md`). They speak to the object store, and to no broker.
 #![expect(clippy::disallowed_methods, reason = "these commands run no shard")]
 
 mod check;

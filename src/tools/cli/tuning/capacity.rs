@@ -7,7 +7,8 @@ const DISK_SHARE: f64 = 0.95;
 /// The same for a network card, with the headers of TCP and of the protocol.
 const NETWORK_SHARE: f64 = 0.9;
 
-/// Bytes per second in batches of 16 KiB, from the costs in `docs/performance.md`: for one owner, and for each core.
+/// Bytes per second in batches of 16 KiB, from the costs in `docs/guide/performance.md`: for one owner, and for each
+/// core.
 const OWNER_BYTES_PER_SECOND: f64 = 1e9;
 const CORE_BYTES_PER_SECOND: f64 = 6e8;
 

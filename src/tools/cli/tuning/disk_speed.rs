@@ -120,7 +120,7 @@ impl DiskSpeed {
         best(&self.writes)
     }
 
-    /// The settings that depend on the disk. `docs/install.md` explains them.
+    /// The settings that depend on the disk. `docs/guide/install.md` explains them.
     pub(super) fn settings(&self, disks: usize) -> [Setting; 2] {
         let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= best(&self.reads) / 10 * 9);
         let owners = (self.write_rate() * disks as u64 / OWNER_BYTES_PER_SECOND)

@@ -1,5 +1,5 @@
 //! Reads the entries of the journal that checkpoints may not cover, and the pieces of logs anywhere in the journal
-//! (`docs/adr/0048-write-once.md`).
+//! (`docs/internals/design/journal.md`).
 
 use super::directory::list_folder;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
 //! `ringlog mirror`: copies the topics and groups of another cluster with their offsets, and takes them over
-//! (`docs/mirrors.md`). The brokers do the work. Only `verify` connects to the source itself.
+//! (`docs/guide/mirrors.md`). The brokers do the work. Only `verify` connects to the source itself.
 //!
 //! | file | duty |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Keeps the node's `ExpiryClock` up to date (`docs/adr/0076-second-clock.md`).
+//! Keeps the node's `ExpiryClock` up to date (`docs/internals/design/disks.md`).
 
 mod file;
 mod judge;

@@ -10,7 +10,7 @@
 //! | `broker` | this broker's own state, and the followers of the partitions that it leads | each broker's |
 //! | `waits` | what this node waits for | each node's |
 //!
-//! `docs/logs.md` explains the lines. The tests check that it has their examples.
+//! `docs/reference/logs.md` explains the lines. The tests check that it has their examples.
 
 mod balance;
 mod broker;
@@ -74,9 +74,9 @@ mod tests {
         let level = |line: &LogLine| if line.is_warning { "WARN" } else { "INFO" };
         let lines: Vec<String> = lines.iter().map(|line| format!("{} {}", level(line), line.text)).collect();
         assert_eq!(lines, expected);
-        let manual = include_str!("../../../../../docs/logs.md");
+        let manual = include_str!("../../../../../docs/reference/logs.md");
         for line in lines {
-            assert!(manual.contains(&format!("`{line}`")), "docs/logs.md doesn't explain: {line}");
+            assert!(manual.contains(&format!("`{line}`")), "docs/reference/logs.md doesn't explain: {line}");
         }
     }
 }

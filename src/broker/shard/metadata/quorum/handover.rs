@@ -1,4 +1,5 @@
-//! Announces elections to the leaders that they replace (`docs/adr/0065-handover.md`). Other commands go on meanwhile.
+//! Announces elections to the leaders that they replace (`docs/internals/design/failover.md`). Other commands go on
+//! meanwhile.
 
 use super::{MetadataQuorum, Proposal, Proposer};
 use ringlog_base::{NodeId, SortedMap, join_all};

@@ -1,5 +1,5 @@
 //! Tracks the metadata versions that other nodes support, and refuses commands that some node couldn't apply
-//! (`docs/adr/0028-upgrades.md`).
+//! (`docs/internals/design/metadata.md`).
 
 use super::{MetadataQuorum, State, decode_records};
 use crate::random_id;

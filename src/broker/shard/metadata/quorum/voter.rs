@@ -194,7 +194,7 @@ impl MetadataQuorum {
         }
         if effects.stands_down {
             let why = "the active controller lacks metadata that is committed on this node. Other voters have lost \
-                       their disks or got older ones back. This node's data is unchanged; see docs/voters.md";
+                       their disks or got older ones back. This node's data is unchanged; see docs/guide/voters.md";
             self.give_up(why.to_owned());
         }
         if let Some(votes) = votes {

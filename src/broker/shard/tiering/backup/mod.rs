@@ -1,5 +1,5 @@
-//! The work with the object store that concerns no single partition (`docs/adr/0055-tiered-storage.md`). It runs on the
-//! first shard.
+//! The work with the object store that concerns no single partition (`docs/internals/design/tiering.md`). It runs on
+//! the first shard.
 //!
 //! | file | duty |
 //! |---|---|

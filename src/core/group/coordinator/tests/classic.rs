@@ -1,4 +1,5 @@
-//! Tests of the classic protocol: joining, syncing and leaving; see `docs/kafka-behaviour.md`, rows 100 to 107.
+//! Tests of the classic protocol: joining, syncing and leaving; see `docs/internals/kafka-behaviour.md`, rows 100 to
+//! 107.
 
 use super::*;
 

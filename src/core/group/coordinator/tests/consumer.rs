@@ -1,4 +1,4 @@
-//! Tests of the consumer protocol (KIP-848); see `docs/kafka-behaviour.md`, row 115.
+//! Tests of the consumer protocol (KIP-848); see `docs/internals/kafka-behaviour.md`, row 115.
 
 use super::*;
 use crate::{OwnSettings, TopicAccess};

@@ -1,4 +1,4 @@
-//! Tests of groups that change their protocol while they have members (`docs/kafka-behaviour.md`, row 116).
+//! Tests of groups that change their protocol while they have members (`docs/internals/kafka-behaviour.md`, row 116).
 
 use super::consumer::{first, id, next, share, topics};
 use super::*;

@@ -1,4 +1,5 @@
-//! Tests of committing, fetching, deleting and expiring offsets; see `docs/kafka-behaviour.md`, rows 108 to 114.
+//! Tests of committing, fetching, deleting and expiring offsets; see `docs/internals/kafka-behaviour.md`, rows 108 to
+//! 114.
 
 use super::*;
 use ringlog_wire::generated::offset_delete_request::{

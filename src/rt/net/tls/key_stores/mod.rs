@@ -1,5 +1,5 @@
 //! Key stores and trust stores in the formats that Kafka installations have: PEM, PKCS#12 and JKS
-//! (`docs/adr/0041-key-stores.md`). The format is recognised by the content.
+//! (`docs/internals/design/security.md`). The format is recognised by the content.
 //!
 //! | file | duty |
 //! |---|---|
