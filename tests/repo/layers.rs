@@ -78,12 +78,9 @@ fn only_rt_names_the_runtime_and_only_node_puts_shards_on_it() {
 }
 
 #[test]
-fn the_architecture_describes_every_package() {
-    let document = tree::text("docs/internals/architecture.md");
-    let rows = packages()
-        .into_iter()
-        .map(|package| format!("| `{}` |", &package.folder[4..package.folder.len() - 1]));
-    assert_none(rows.filter(|row| !document.contains(row)).map(|row| format!("the row is missing: {row}")));
+fn every_package_says_what_it_does() {
+    let roots = packages().into_iter().map(|package| format!("{}lib.rs", package.folder));
+    assert_none(roots.filter(|root| !tree::text(root).starts_with("//! ")));
 }
 
 /// The lines of code, without comments, in which the pattern matches.
