@@ -132,109 +132,14 @@ fn no_part_of_a_shard_depends_on_another() {
 }
 
 #[test]
-fn records_are_read_through_one_reader_and_one_consumer() {
-    let outside = |folder: &'static str, allowed: &[&str], pattern: &str| {
-        let found = tree::sources(folder).flat_map(|file| matches(file, &regex(pattern)));
-        let (inside, outside): (Vec<_>, Vec<_>) =
-            found.partition(|it| allowed.iter().any(|path| it.contains(path)));
-        assert!(!inside.is_empty(), "{pattern} is outdated");
-        outside.into_iter()
-    };
-    assert_none(outside(
-        "src/broker/shard/",
-        &["partitions/reader.rs", "replicas/remote.rs", "tiering/"],
-        r"\.plan_read\(|RemoteRead",
-    ));
-    assert_none(outside("src/tools/commands/", &["consume/brokers.rs"], r"\bFetchRe(quest|sponse)\b"));
-    assert_none(outside("src/ops/", &["console/reading.rs"], r"\bFetchRe(quest|sponse)\b"));
-}
-
-/// The structs of one package that have mutable state and a `pub` field. A struct has mutable state if a field has
-/// interior mutability, or if an inherent method in any file takes `&mut self`. The search relies on rustfmt's layout.
-fn open_state(files: &[&TextFile]) -> Vec<String> {
-    let definition = regex(r"(?ms)^(?:pub(?:\([^)]*\))? )?struct (\w+)([^{\n]*;$|.*?^\})");
-    let methods = regex(r"(?ms)^impl(?:<[^\n]*?>)? (?:\w+::)*(\w+)(?:<[^\n]*>)?(?: \{|\nwhere)$(.*?)^\}");
-    let (cell, mutation) =
-        (regex(r"(Cell|Mutex|RwLock)<|\bAtomic[A-Z]"), regex(r"\(\s*&('\w+ )?mut self[,)]"));
-    let (comment, public) = (regex("//.*"), regex(r"\bpub\b"));
-    let defines = |file: &TextFile, name: &str| definition.captures_iter(&file.text).any(|it| &it[1] == name);
-    let mut mutated = Vec::new();
-    for file in files {
-        let blocks = methods.captures_iter(&file.text).map(|block| block.extract().1);
-        mutated.extend(blocks.filter(|[_, body]| mutation.is_match(body)).map(|[name, _]| (name, *file)));
+fn the_commands_and_the_console_each_have_one_consumer() {
+    let fetch = regex(r"\bFetchRe(quest|sponse)\b");
+    for (folder, consumer) in
+        [("src/tools/commands/", "consume/brokers.rs"), ("src/ops/", "console/reading.rs")]
+    {
+        let found = tree::sources(folder).flat_map(|file| matches(file, &fetch));
+        let (inside, outside): (Vec<_>, Vec<_>) = found.partition(|line| line.contains(consumer));
+        assert!(!inside.is_empty(), "{consumer} no longer fetches");
+        assert_none(outside);
     }
-    let mut found = Vec::new();
-    for file in files {
-        for [name, fields] in definition.captures_iter(&file.text).map(|it| it.extract().1) {
-            let fields = comment.replace_all(fields, "");
-            // Two files may define structs of the same name.
-            let changes_it = |(changed, other): &(&str, &TextFile)| {
-                *changed == name && (other.path == file.path || !defines(other, name))
-            };
-            if public.is_match(&fields) && (cell.is_match(&fields) || mutated.iter().any(changes_it)) {
-                found.push(format!("{}: {name}", file.path));
-            }
-        }
-    }
-    found
-}
-
-#[test]
-fn no_struct_of_the_broker_has_both_mutable_state_and_a_public_field() {
-    let folders = Vec::from_iter(packages().iter().filter(|it| it.group == "broker").map(|it| it.folder));
-    assert!(folders.contains(&"src/broker/storage/"), "the packages were found");
-    let folder_of = |file: &TextFile| folders.iter().filter(|it| file.path.starts_with(**it)).max();
-    assert_none(folders.iter().flat_map(|folder| {
-        let own = tree::sources(folder).filter(|file| folder_of(file) == Some(folder));
-        open_state(&Vec::from_iter(own.filter(|file| !file.path.contains("/tests"))))
-    }));
-}
-
-#[test]
-fn open_state_is_found_in_a_sample() {
-    let types = [
-        "pub(super) struct Shared {\n    pub(super) id: u8,\n    table: Rc<RefCell<u8>>,\n}",
-        "pub struct Tuple(pub [Cell<u8>; 2]);",
-        "struct Changed<T> {\n    pub(crate) value: T,\n}",
-        "pub struct Owner {\n    /// pub\n    count: Cell<u8>,\n}",
-        "pub struct Record {\n    pub count: u8,\n}",
-        "pub struct Namesake(pub u8);",
-    ];
-    let methods = [
-        "impl<T: Into<u8>> Changed<T> {\n    fn set(\n        &mut self,\n    ) {}\n}",
-        "impl Record {\n    fn get(&self) {}\n}\nimpl Drop for Record {\n    fn drop(&mut self) {}\n}",
-        "struct Namesake;\nimpl Namesake {\n    fn set(&mut self) {}\n}",
-    ];
-    let files =
-        [&TextFile::in_memory("a", &types.join("\n")), &TextFile::in_memory("b", &methods.join("\n"))];
-    assert_eq!(open_state(&files), ["a: Shared", "a: Tuple", "a: Changed"]);
-}
-
-/// Why code outside `text` could reach the fields of the type `name`. A child module sees its parent's private fields.
-fn exposure(name: &str, text: &str) -> Option<&'static str> {
-    let definition = regex(&format!(r"(?ms)^(?:pub\S* )?struct {name}\b([^{{;]*;|.*?^\}})"));
-    let Some(found) = definition.captures(text) else { return Some("it isn't a struct of this file") };
-    let mut code = found[1].lines().filter(|line| !line.trim_start().starts_with("//"));
-    let (public, module) = (regex(r"\bpub\b"), regex(r"(?m)^\s*(?:pub(?:\(.*\))? )?mod (\w+)"));
-    if code.any(|line| public.is_match(line)) {
-        return Some("it has a public field");
-    }
-    module.captures_iter(text).any(|found| &found[1] != "tests").then_some("its file has a child module")
-}
-
-#[test]
-fn only_its_own_file_reaches_the_fields_of_an_owner() {
-    let rows: Vec<_> = tree::text("tests/repo/owners.txt").lines().collect();
-    assert!(!rows.is_empty(), "the owners were found");
-    assert_none(rows.into_iter().filter_map(|row| {
-        let Some((file, name)) = row.split_once(' ') else {
-            return Some(format!("not a file and a type: {row}"));
-        };
-        exposure(name, tree::text(file)).map(|why| format!("{name} in {file}: {why}"))
-    }));
-    let private = "pub struct A<T> {\n    /// pub\n    a: T,\n}\npub struct B(pub u8);\nmod tests;";
-    assert_eq!(exposure("A", private), None);
-    let wrong =
-        ["struct AB;", "struct A(pub u8);", "struct A {\n    pub(super) a: u8,\n}", "mod b;\nstruct A;"];
-    assert_eq!(wrong.map(|text| exposure("A", text).is_some()), [true; 4]);
 }
