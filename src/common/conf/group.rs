@@ -50,12 +50,12 @@ const HEARTBEATS: Kind = Kind::Int(Fixed("5000"), Fixed("15000"));
 const GROUP_KEYS: &[GroupConfigKey] = &[
     GroupConfigKey { name: HEARTBEAT, default: Broker("group.consumer.heartbeat.interval.ms"), kind: HEARTBEATS, doc: "Time between heartbeats of the group's members (consumer protocol)." },
     GroupConfigKey { name: SESSION, default: Broker("group.consumer.session.timeout.ms"), kind: SESSIONS, doc: "Session timeout of the group's members (consumer protocol)." },
-    GroupConfigKey { name: "errors.deadletterqueue.copy.record.enable", default: Fixed("false"), kind: Kind::Bool, doc: "Whether a dead letter has the key and the value of its record." },
+    GroupConfigKey { name: "errors.deadletterqueue.copy.record.enable", default: Fixed("false"), kind: Kind::Bool, doc: "Whether a dead letter has the key, the value and the headers of its record." },
     GroupConfigKey { name: "errors.deadletterqueue.topic.name", default: Fixed(""), kind: Kind::Topic, doc: "The topic that gets a letter for each record that is rejected or has used up its deliveries. The topic needs errors.deadletterqueue.group.enable=true." },
     GroupConfigKey { name: "share.assignment.interval.ms", default: Broker("group.share.assignment.interval.ms"), kind: Kind::Int(Fixed("0"), Fixed("15000")), doc: "Least time between two assignments of partitions to members." },
     GroupConfigKey { name: "share.auto.offset.reset", default: Fixed("latest"), kind: Kind::Reset, doc: "Where the group begins to read a topic: earliest, latest, or by_duration:PT1H for the last hour." },
-    GroupConfigKey { name: "share.delay", default: Fixed("none"), kind: Kind::OneOf(&["none", "header"]), doc: "header: a record is held back until the time in its header deliver-at (ms since the epoch), for a week at most." },
-    GroupConfigKey { name: "share.delivery.count.limit", default: Broker("group.share.delivery.count.limit"), kind: Kind::Int(Fixed("2"), Fixed("10")), doc: "How often a record is delivered before it is given up." },
+    GroupConfigKey { name: "share.delay", default: Fixed("none"), kind: Kind::OneOf(&["none", "header"]), doc: "header: a record is held back until the time in its header deliver-at (ms since the epoch)." },
+    GroupConfigKey { name: "share.delivery.count.limit", default: Broker("group.share.delivery.count.limit"), kind: Kind::Int(Fixed("2"), Fixed("10")), doc: "How often a record is delivered before it is parked, or becomes a dead letter." },
     GroupConfigKey { name: "share.heartbeat.interval.ms", default: Broker("group.share.heartbeat.interval.ms"), kind: HEARTBEATS, doc: "Time between heartbeats of the share group's members." },
     GroupConfigKey { name: "share.isolation.level", default: Fixed("read_uncommitted"), kind: Kind::OneOf(&["read_committed", "read_uncommitted"]), doc: "read_committed: records of open and aborted transactions aren't delivered." },
     GroupConfigKey { name: "share.order", default: Fixed("none"), kind: Kind::OneOf(&["none", "key"]), doc: "key: a record is delivered only when all earlier records with its key are finished." },
@@ -76,6 +76,26 @@ const GROUP_KEYS: &[GroupConfigKey] = &[
     GroupConfigKey { name: "streams.session.timeout.ms", default: Broker("group.streams.session.timeout.ms"), kind: Kind::Int(Broker("group.streams.min.session.timeout.ms"), Broker("group.streams.max.session.timeout.ms")), doc: "Session timeout of the streams group's members." },
     GroupConfigKey { name: "streams.task.offset.interval.ms", default: Broker("group.streams.task.offset.interval.ms"), kind: Kind::Int(Fixed("15000"), Fixed("2147483647")), doc: "How often the members of a streams group report how much state they have." },
 ];
+
+/// The rows for groups in `docs/reference/settings.md`.
+#[cfg(test)]
+pub(super) fn reference_rows() -> impl Iterator<Item = [String; 4]> {
+    let shown = |source| match source {
+        Fixed(value) => super::reference::code(value),
+        Broker(name) => super::reference::of_broker(name),
+    };
+    GROUP_KEYS.iter().map(move |key| {
+        let values = match key.kind {
+            Kind::Int(min, max) => format!("{} to {}", shown(min), shown(max)),
+            Kind::Bool => "true or false".to_owned(),
+            Kind::OneOf(words) => format!("one of {}", words.join(", ")),
+            Kind::List => format!("up to {LIST_MAX} names"),
+            Kind::Reset => "a position".to_owned(),
+            Kind::Topic => "a name without `__` in front".to_owned(),
+        };
+        [key.name.to_owned(), shown(key.default), values, key.doc.to_owned()]
+    })
+}
 
 impl Source {
     fn value<'a>(self, broker: &EffectiveConf<'a>) -> &'a str {

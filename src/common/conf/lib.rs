@@ -27,6 +27,8 @@ pub mod loggers;
 mod memory;
 mod processors;
 mod properties;
+#[cfg(test)]
+mod reference;
 mod remote;
 mod schema_registry;
 pub mod share;

@@ -40,12 +40,42 @@ pub enum Command {
         command: TopicCommand,
     },
     /// Write the lines of standard input to a topic.
+    ///
+    /// With --acks all, the producer is idempotent, and has several batches of a partition in flight, which is faster
+    /// on a slow link. A line is sent as soon as it arrives. Lines that arrive while the brokers answer share batches
+    /// of up to 512 KiB, which are split if the topic's max.message.bytes is lower. With --acks 0 nobody would report
+    /// that, so batches have up to 64 KiB.
+    ///
+    /// At a bad line, the command writes the lines before it, names the line, and fails. If a broker refuses a record,
+    /// later lines may have reached other partitions. In both cases the table shows what was written.
+    ///
+    /// --input json reads what `consume --json` prints, with keys, headers, null values, binary bytes and timestamps.
     Produce(Produce),
     /// Print the records of topics.
+    ///
+    /// The command waits for a quota or a slow object store. It fails after 30 seconds of errors, or after five minutes
+    /// without the records that are due. On a terminal, control characters are escaped; files and pipes get the bytes
+    /// unchanged.
+    ///
+    /// --json prints one object for each record, with the fields topic, partition, offset, timestamp, key, value and
+    /// headers. A key or value that isn't UTF-8 is an object such as {"base64":"/w=="}.
+    ///
+    /// With a schema registry, value has the decoded JSON and value_schema_id its schema, or value_note says why
+    /// decoding has failed. Keys have the same fields. A record that can't be decoded is printed unchanged, with the
+    /// reason on standard error, and doesn't change the exit status. In a properties file, the login may have
+    /// Confluent's name basic.auth.user.info. The configured login and trust store aren't used if --schema-registry
+    /// names another URL.
+    ///
+    /// --group needs the consumer protocol of KIP-848, as in Ringlog or Apache Kafka 4.0, and commits every five
+    /// seconds and at the end. With --share, the group's settings say where it starts, and whether it reads only
+    /// committed records.
     Consume(Consume),
     /// Start a cluster on this machine, for trying it out, or inspect any cluster.
     ///
     /// Ctrl-C stops all nodes of the cluster on this machine.
+    ///
+    /// Each node is a process with its own configuration, data and log. If you kill one, start it again with `ringlog
+    /// start --config cluster/broker-2.toml`.
     #[command(args_conflicts_with_subcommands = true)]
     Cluster {
         #[command(subcommand)]
@@ -56,6 +86,10 @@ pub enum Command {
     /// Look at this machine: whether a broker will start and run well, and what to change.
     ///
     /// The exit status is 0 if all is well, 3 if there are warnings, and 1 if a broker won't start.
+    ///
+    /// It changes nothing, and also loads the certificates, keys and secrets that the settings name. Where a setting of
+    /// the machine helps, it prints the commands for root. With --json, each finding has them in the lists commands and
+    /// lasting_commands.
     Check {
         /// Print JSON.
         #[arg(long)]
@@ -72,6 +106,10 @@ pub enum Command {
     ///
     /// This takes about 20 seconds for each disk, in which no broker may use the log directories. It changes no setting
     /// of the system; `ringlog check` prints the commands for that.
+    ///
+    /// It measures in a temporary file of up to 1 GiB. The sustained rate is for batches of 16 KiB: the least of 95 %
+    /// of the disks' rate, 90 % of the network card's, and a model of the processors. The plan for --rate fills 70 % of
+    /// the brokers' speed, and counts a fifth more space than the records take.
     Tune(TuneFlags),
     /// Wait until the broker on this machine may stop, as the preStop hook of a pod in Kubernetes.
     ///
@@ -81,16 +119,40 @@ pub enum Command {
     ///
     /// It changes nothing. The exit status is 0 if nothing is found, 3 if there are warnings, and 1 if there are
     /// errors.
+    ///
+    /// It gets the findings from the admin port of any one broker, and tests with small and large requests whether this
+    /// machine reaches the advertised addresses. If no admin port lets it in, it tries the admin.sock of brokers on
+    /// this machine.
+    ///
+    /// Without either, as with Apache Kafka, it uses only the Kafka protocol. It then can't check certificates, clocks,
+    /// damaged files, rejected clients or share groups, and lists the checks for which you lack ACLs. It may take 45 s,
+    /// because it watches whether groups with lag still commit. Its last line says that the check is incomplete, which
+    /// doesn't change the exit status.
+    ///
+    /// A bundle has the fields collected (the time), doctor (the version), findings, conditions (each node's history
+    /// and warnings), brokers (settings, metrics and slowest requests), health, placement, quorum, groups,
+    /// transactions, topics (the first 1,000) and topics_left_out. A part that can't be collected has an error instead,
+    /// and parts are skipped after 90 s. The file must be new, and only its owner can read it. Read it before you
+    /// publish it: it names hosts, topics, groups, users and clients. Logins and query strings are removed from its
+    /// URLs.
     Doctor(ringlog_commands::Doctor),
     /// Show who uses the brokers, live: clients, topics and APIs, and how busy the brokers are.
     ///
     /// It needs Ringlog brokers. Any of them answers for the whole cluster.
+    ///
+    /// The numbers are averages since the last refresh. Those of clients and topics are summed over the 50 busiest of
+    /// each shard. BUSY is the CPU usage of a broker's busiest shard. PER REQ is the number of records in a Produce
+    /// request: if it is about 1, the client doesn't batch.
     Top(Top),
     /// Show where a running broker spends its time: the stages of requests, and the slowest requests.
     Slow(TextPageFlags),
     /// Print the metrics of a running broker in the format of Prometheus.
     Metrics(TextPageFlags),
     /// Show and verify the files of a broker that is stopped. Nothing is changed.
+    ///
+    /// Like kafka-dump-log, these commands read segment files, and also the journal. They read all directories of
+    /// log.dirs, or the one that --data-dir names. They refuse the directory of a running broker, and one of another
+    /// format.
     Log {
         #[command(subcommand)]
         command: LogCommand,
@@ -235,6 +297,9 @@ pub enum GroupCommand {
     ///
     /// With --admin or --data-dir, a Ringlog broker also shows the lag as a time, and when the group will have caught
     /// up.
+    ///
+    /// If the lag of a partition is unknown, the sum is a lower bound, and the command fails. Where an open transaction
+    /// blocks the group, it also shows the last stable offset.
     Lag {
         /// Name of the group.
         group: String,
@@ -297,6 +362,13 @@ pub enum ConfigCommand {
     },
     /// Convert Apache Kafka's server.properties. Prints the configuration, and reports the differences on standard
     /// error.
+    ///
+    /// The result never allows clients more than Kafka did. An authorizer stays on, even without logins. If Kafka used
+    /// a Java plugin for authentication or authorization, only super.users may do anything until you create ACLs.
+    /// Cipher suites and policy classes are left out, and the report says so.
+    ///
+    /// The import fails if Ringlog can't enforce a setting that restricts clients, or if a needed setting refers to a
+    /// config provider. Change those settings in a copy of the file, and import the copy.
     Import {
         /// The file to read.
         file: PathBuf,

@@ -44,8 +44,18 @@ fn find(words: &[String]) -> Result<Command, Vec<String>> {
 }
 
 #[cfg(test)]
+#[path = "../../../tests/reference/command_line.rs"]
+mod reference;
+
+#[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reference_is_current() {
+        expect_test::expect_file!["../../../docs/reference/commands.md"]
+            .assert_eq(&reference::page(Cli::command(), "ringlog-cli"));
+    }
 
     #[test]
     fn the_command_line_is_sound() {

@@ -34,6 +34,11 @@ pub enum ClusterCommand {
     /// Show what fills each broker's disk: records, dead bytes, space that is allocated ahead, and other files.
     ///
     /// Dead bytes belong to records that are deleted, but whose space isn't freed yet. The command needs Ringlog brokers.
+    ///
+    /// A replica that is catching up counts with the size that it will have. Spare bytes are journal files that are
+    /// allocated ahead or kept for reuse. Other bytes are indexes, the metadata log, logs that were set aside, other
+    /// programs' files, and the blocks that are reserved for root. A second table has the state, cordon, replicas and
+    /// load of each log directory. The exit status is 1 if one is offline.
     Disks {
         #[command(flatten)]
         brokers: BrokerFlags,
@@ -66,6 +71,10 @@ pub enum ClusterCommand {
     /// turned off, even after a restart. `on` changes nothing unless the broker is safe to stop.
     Maintenance(Maintenance),
     /// Move all replicas away from brokers, for example before they are removed.
+    ///
+    /// The brokers are also put into maintenance mode, so that they get no new replicas. `drain` and `balance` keep the
+    /// replicas of a partition in different racks if they can. A partition without a leader can't be copied: they move
+    /// the others, and then fail with its name.
     Drain(Drain),
     /// Spread each topic's replicas and leaders, and their bytes, evenly over all brokers, for example after adding one.
     Balance(MoveFlags),
@@ -76,6 +85,8 @@ pub enum ClusterCommand {
     /// Let the preferred replica of each partition lead, for example after restarts.
     ///
     /// The preferred replica is the first one. The command waits up to 30 seconds for it to be in sync.
+    ///
+    /// The exit status is 1 if a preferred replica can't lead, unless its broker is in maintenance.
     Elect(Elect),
     /// Unregister a stopped broker that will never come back.
     Forget(Forget),

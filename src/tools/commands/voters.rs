@@ -25,6 +25,9 @@ pub struct Voters {
 #[derive(Clone, Debug, Subcommand)]
 enum VotersCommand {
     /// Make a running node with the coordinator role a voter. The command ends when the node votes.
+    ///
+    /// The change is undone if the node can't catch up within ten seconds. If the command fails, check with `ringlog
+    /// cluster voters` whether the node votes, because a new active controller completes the change.
     Add {
         /// ID of the node.
         #[arg(value_name = "NODE")]

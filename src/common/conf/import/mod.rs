@@ -141,7 +141,7 @@ impl<'a> Import<'a> {
         let dir = beside.join(",");
         self.changed.push(format!(
             "log.dirs: {key} = {dir}, beside Kafka's folder, because neither can use the other's files. If {first} \
-             is a disk of its own, choose another place. MirrorMaker copies topics from one cluster to the other"
+             is a disk of its own, choose another place. `ringlog mirror` copies topics from one cluster to the other"
         ));
         self.set(key, dir);
     }

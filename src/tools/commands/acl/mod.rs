@@ -26,6 +26,8 @@ pub enum AclCommand {
         brokers: BrokerFlags,
     },
     /// Allow or deny operations on resources. Flags that take a name can be repeated.
+    ///
+    /// Names are trimmed, and an ACL that can never match is refused.
     Add {
         #[command(flatten)]
         acls: AclFlags,
@@ -33,6 +35,9 @@ pub enum AclCommand {
         brokers: BrokerFlags,
     },
     /// Remove the ACLs that have exactly what the flags name. ACLs that deny are removed only with --deny.
+    ///
+    /// So --topic orders leaves the ACLs for '*' and for prefixes. --user alone removes all ACLs that allow something
+    /// to that user.
     Remove {
         #[command(flatten)]
         acls: AclFlags,

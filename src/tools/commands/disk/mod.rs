@@ -31,6 +31,11 @@ pub enum DiskCommand {
     ///
     /// The replicas stay in service while they move. The command waits for the moves, which go on without it. To limit their
     /// speed, set the broker's replica.alter.log.dirs.io.max.bytes.per.second.
+    ///
+    /// The command counts bytes, not traffic, and skips cordoned and hung directories. Each disk keeps room to grow: 10
+    /// % of its size, or the size of all the broker's replicas (at least 4 GiB) if that is less. A disk without that
+    /// room gives up replicas. A disk has two moves at a time, which yield to the producers on both disks.
+    /// Acknowledgements wait briefly at the end of a move, and after a restart unfinished moves begin again.
     Balance(Balance),
     /// Keep new replicas off a log directory. Its present replicas stay.
     Cordon(NamedDir),

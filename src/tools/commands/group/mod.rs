@@ -45,6 +45,10 @@ pub enum GroupCommand {
         brokers: BrokerFlags,
     },
     /// Show the state of a group, its members, and how far it is behind in each partition.
+    ///
+    /// The offset of a share group is that of its first unfinished record, and its lag is the number of unfinished
+    /// records. Ringlog also shows why a partition doesn't advance, and counts its locks and waiting records. The
+    /// counts of redeliveries, dead letters and records that were given up restart when the leader changes.
     Describe {
         /// Name of the group.
         group: String,
@@ -60,8 +64,14 @@ pub enum GroupCommand {
     /// List the records of a share group that members hold, or that wait for their time, their key, their dead letter or an operator.
     Records(ListRecords),
     /// Deliver chosen records of a share group now, although they are held, delayed or parked.
+    ///
+    /// This uses up no delivery, and also works while no member runs. A record still waits for the earlier records of
+    /// its key. If the leader can't read all headers up to the last record within two seconds, it releases nothing;
+    /// repeat the command.
     Release(ChangeRecords),
     /// Let a share group skip chosen records, or all that wait. Members may be running. Other groups still get the records.
+    ///
+    /// The records get no dead letters. The first one may be up to a million offsets ahead of the group.
     Remove(ChangeRecords),
     /// Give the members of a share group no further records. They can finish those that they hold.
     Pause {
@@ -80,6 +90,15 @@ pub enum GroupCommand {
     /// List the dead letters of a share group that wait for a replay.
     Letters(ListLetters),
     /// Write the records of a share group's dead letters to their topics again. The next replay leaves these letters out.
+    ///
+    /// A letter without a copy has its record read from the topic. The consumer group GROUP.replay notes which letters
+    /// are replayed or skipped, and its offsets don't expire; reset it to replay letters again. Replays of a group take
+    /// turns. After an interruption, the next one waits up to 45 seconds, and repeats up to 1 MiB of records.
+    ///
+    /// A replay names the records that are gone. It stops at a letter, where the next replay begins, if the letter or
+    /// its record can't be fetched or decoded, or if 200 separate ranges of the partition's letters were replayed or
+    /// skipped ahead of older ones. It also stops if the topic refuses the record, has settings that you may not read,
+    /// isn't consumed by the group, or is compacted, so that the old record would replace a newer value (use --to).
     Replay(ReplayLetters),
     /// Leave chosen dead letters out of all later replays.
     SkipLetters(SkipLetters),

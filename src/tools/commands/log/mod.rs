@@ -34,10 +34,17 @@ pub enum LogCommand {
     /// Print the records or the batches of a partition.
     ///
     /// This includes records of aborted transactions, and records that the other replicas haven't confirmed.
+    ///
+    /// Damaged batches are reported and skipped, so `ringlog log dump TOPIC --json | ringlog produce TOPIC --input
+    /// json` saves what is left.
     Dump(Dump),
     /// Read all batches, and check their checksums and that no offsets are missing.
     ///
     /// The exit status is 1 if something is damaged. A write that a crash has interrupted isn't damage.
+    ///
+    /// It also checks indexes, checkpoints, the journal and the metadata log, and names each damaged or missing file.
+    /// It accepts a loss that the broker has already reported, and a missing journal file whose records are in segment
+    /// files.
     Verify(Selection),
 }
 

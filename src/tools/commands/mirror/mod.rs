@@ -57,6 +57,11 @@ pub enum MirrorCommand {
     /// exact.
     ///
     /// Stop the source's producers and consumers first. Producers that come here meanwhile are told to retry.
+    ///
+    /// For all its topics together, the command demands that the source has got no record for --quiet, that all in-sync
+    /// replicas here have all its acknowledged records, that no transaction is open, and that the settings and the
+    /// offsets of all groups can be copied. Without --topic, each selected topic must have a copy. After --timeout it
+    /// names the obstacles. Ctrl-C doesn't stop the promotion.
     Promote(take_over::Promote),
     /// Allow writes without the source, which is gone. Open transactions are aborted, and records may be missing.
     Failover(take_over::Failover),
@@ -64,6 +69,10 @@ pub enum MirrorCommand {
     ///
     /// The records that only this cluster has are cut. The command names them first. It creates the mirror, or uses the
     /// existing mirror of that name.
+    ///
+    /// It changes all selected topics or none, can be repeated, and refuses the wrong direction. If a producer adds
+    /// records after you have agreed, it cuts nothing, and asks again or fails. Brokers that are down cut their logs
+    /// when they return.
     Reverse(reverse::Reverse),
     /// Delete a mirror and its credentials. Promoted topics stay.
     Delete(Delete),

@@ -50,6 +50,9 @@ pub struct Moves {
 #[derive(Clone, Debug, Subcommand)]
 enum MovesCommand {
     /// Cancel moves, and remove their throttles. The partitions keep the replicas that they had before.
+    ///
+    /// Stop a running `drain` or `balance` first, or it starts further moves. A move can't be cancelled while
+    /// min.insync.replicas is met only with its new replicas.
     Cancel {
         /// Only the moves of this topic, or of one partition of it. Without this flag, all moves.
         #[arg(long, value_name = "TOPIC[:PARTITION]")]

@@ -255,8 +255,18 @@ fn invocation(command: &str, matches: &ArgMatches, line: Vec<String>) -> Invocat
 }
 
 #[cfg(test)]
+#[path = "../../../../tests/reference/command_line.rs"]
+mod reference;
+
+#[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reference_is_current() {
+        expect_test::expect_file!["../../../../docs/reference/load.md"]
+            .assert_eq(&reference::page(program(), "ringlog-load"));
+    }
 
     fn parsed(line: &str) -> Invocation {
         let words: Vec<String> = line.split('|').map(str::to_owned).collect();
