@@ -1,16 +1,34 @@
-//! Checks that `docs/reference/logs.md` explains every message that a running broker can log.
+//! Keeps `docs/reference/logs.md` true: its list of messages is that of the source, and its advice covers every error.
 
-use crate::regex;
 use crate::tree::{self, TextFile};
+use crate::{assert_none, regex};
+use regex::Regex;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 const MANUAL: &str = "docs/reference/logs.md";
+const BEGIN: &str = "<!-- `UPDATE_EXPECT=1 cargo test -p ringlog-repo reference` writes from here -->\n";
 
 /// The source folders whose log messages a running broker emits. The load generator and the simulator are exempt.
 const FOLDERS: [&str; 5] = ["src/core/", "src/broker/", "src/rt/", "src/ops/", "src/tools/cli/"];
 
-/// Format strings with less fixed text than this are skipped. Their message is built elsewhere, for example in `let
-/// what`.
+/// These lines are composed from parts, so the list has the examples that their unit tests expect.
+const COMPOSED: &str = "src/broker/shard/metadata/logging/";
+
+/// Format strings with less fixed text than this are skipped, because their message is built elsewhere.
 const TEXT_MIN: usize = 8;
+
+const LITERAL: &str = r#""(?:[^"\\]|\\(?s:.))*""#;
+
+/// Returns the string literals of some code, as the program prints them, with an ellipsis for each placeholder.
+fn literals(code: &str) -> impl Iterator<Item = String> {
+    static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| [LITERAL, r"\\\n\s*", r"\{[^}]*\}"].map(regex));
+    let [literal, wrapped, placeholder] = &*PATTERNS;
+    literal.find_iter(code).map(|found| {
+        let text = wrapped.replace_all(&code[found.start() + 1..found.end() - 1], "");
+        placeholder.replace_all(&text, "…").replace("\\\"", "\"")
+    })
+}
 
 /// Returns the arguments of a macro call, given the text after its opening parenthesis.
 fn arguments(rest: &str) -> &str {
@@ -31,59 +49,92 @@ fn arguments(rest: &str) -> &str {
     rest
 }
 
-/// Returns, for each log message in a source file, its longest part without placeholders.
-fn texts(source: &str) -> Vec<String> {
-    let literal = regex(r#"(?s)"((?:[^"\\]|\\.)*)""#);
-    let line = regex(r"tracing::(?:info|warn|error)!\(");
-    let what = regex(r#"(?s)let what =\s*"((?:[^"\\]|\\.)*)""#);
-    let wrapped = regex(r"\\\n\s*");
-    let placeholder = regex(r"\{[^}]*\}");
-    let lines = line.find_iter(source).filter_map(|found| {
-        let last = literal.captures_iter(arguments(&source[found.end()..])).last()?;
-        Some(last[1].to_owned())
+/// Returns the level and the text of each message. `"{what}"` stands for the literals of the last `let what`.
+fn messages(source: &str) -> Vec<String> {
+    static PATTERN: LazyLock<Regex> = LazyLock::new(|| {
+        let what = format!(r#"let what =(?<what>(?:{LITERAL}|[^;"])*);"#);
+        regex(&format!(r"(?-u:\b)fn |{what}|tracing::(?<level>info|warn|error)!\("))
     });
-    let elsewhere = what.captures_iter(source).map(|found| found[1].to_owned());
-    let texts = lines.chain(elsewhere).filter_map(|text| {
-        let text = wrapped.replace_all(&text, "").into_owned();
-        let part = placeholder.split(&text).max_by_key(|part| part.len())?.trim_matches([' ', ':']);
-        (part.len() >= TEXT_MIN).then(|| part.to_owned())
-    });
-    texts.collect()
+    let (mut found, mut what) = (Vec::new(), "");
+    for captures in PATTERN.captures_iter(source) {
+        let Some(level) = captures.name("level") else {
+            what = captures.name("what").map_or("", |it| it.as_str());
+            continue;
+        };
+        let arguments = arguments(&source[level.end() + "!(".len()..]);
+        let texts: Vec<String> = if arguments.contains(r#""{what}""#) {
+            literals(what).collect()
+        } else {
+            literals(arguments).last().into_iter().collect()
+        };
+        let fixed = texts.iter().filter(|text| text.replace('…', "").len() >= TEXT_MIN);
+        found.extend(fixed.map(|text| format!("{} {text}", level.as_str().to_uppercase())));
+    }
+    found
 }
 
-fn unexplained(files: &[TextFile], manual: &str) -> Vec<String> {
-    let sources = files.iter().filter(|file| {
-        file.path.ends_with(".rs")
-            && file.text.contains("tracing::")
-            && FOLDERS.iter().any(|folder| file.path.starts_with(folder))
-    });
-    let missing = sources.flat_map(|file| {
-        let texts = texts(&file.text).into_iter().filter(|text| !manual.contains(text.as_str()));
-        texts.map(|text| format!("{}: {MANUAL} doesn't explain the line: {text}", file.path))
-    });
-    missing.collect()
+fn sources() -> impl Iterator<Item = &'static TextFile> {
+    FOLDERS.into_iter().flat_map(tree::sources)
+}
+
+fn all_messages() -> BTreeSet<String> {
+    let examples = tree::sources(COMPOSED).flat_map(|file| literals(&file.text));
+    let examples = examples.filter(|text| text.starts_with("WARN ") || text.starts_with("INFO "));
+    let logging = sources().filter(|file| file.text.contains("tracing::"));
+    logging.flat_map(|file| messages(&file.text)).chain(examples).collect()
+}
+
+/// The part of the page that is kept by hand.
+fn advice() -> &'static str {
+    tree::text(MANUAL).split_once(BEGIN).expect("the page has the mark").0
+}
+
+/// The parts of messages that the advice quotes.
+fn quotes() -> Vec<&'static str> {
+    regex("“([^”]+)”").captures_iter(advice()).map(|captures| captures.extract::<1>().1[0]).collect()
 }
 
 #[test]
-fn every_line_is_explained() {
-    crate::assert_none(unexplained(tree::files(), tree::text(MANUAL)));
+fn the_reference_lists_every_message() {
+    let item = |text: &String| {
+        if text.contains('`') { format!("- `` {text} ``\n") } else { format!("- `{text}`\n") }
+    };
+    let list: String = all_messages().iter().map(item).collect();
+    expect_test::expect_file!["../../docs/reference/logs.md"]
+        .assert_eq(&format!("{}{BEGIN}{list}<!-- to here -->\n", advice()));
 }
 
 #[test]
-fn a_line_without_an_explanation_is_found() {
+fn every_error_has_advice() {
+    let quotes = quotes();
+    let errors = all_messages().into_iter().filter(|text| text.starts_with("ERROR "));
+    let unexplained = errors.filter(|text| !quotes.iter().any(|quote| text.contains(quote)));
+    assert_none(unexplained.map(|text| format!("{MANUAL} has no advice for: {text}")));
+}
+
+#[test]
+fn the_advice_quotes_only_what_the_source_has() {
+    let (messages, quotes) = (all_messages(), quotes());
+    assert!(quotes.len() > 50, "the quotes were found");
+    let exists = |quote: &&str| {
+        messages.iter().any(|text| text.contains(quote))
+            || tree::sources("src/").any(|file| file.text.contains(quote))
+    };
+    assert_none(
+        quotes.into_iter().filter(|it| !exists(it)).map(|it| format!("{MANUAL}: no message has: {it}")),
+    );
+}
+
+#[test]
+fn messages_are_found_in_each_form() {
     let source = r#"
-        tracing::warn!(target: "x", %error, "the disk (a \"bad\" one) {} is slow", name());
+        tracing::warn!(target: "x", file = %path.display(), "the disk (a \"bad\" one) {} is slow", name());
         let what =
             "something else \
              happens";
         tracing::error!("{what}");
         tracing::debug!("nobody needs this");
+        fn other(what: &str) { tracing::info!("{what}"); }
     "#;
-    let file = TextFile::in_memory("src/broker/shard/x.rs", source);
-    let found = unexplained(std::slice::from_ref(&file), "`the disk (a \\\"bad\\\" one)`");
-    assert_eq!(
-        found,
-        ["src/broker/shard/x.rs: docs/reference/logs.md doesn't explain the line: something else happens"]
-    );
-    assert_eq!(unexplained(&[file], "").len(), 2);
+    assert_eq!(messages(source), ["WARN the disk (a \"bad\" one) … is slow", "ERROR something else happens"]);
 }
