@@ -275,7 +275,7 @@ PROFILE_CASES = {"latency": ("unbatched-1", "e2e-1k", "light-cpu"),
 # Cases that show what encryption costs.
 TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fetch-cached", "fetch-tail")
 
-# The cases of the project's README. Those that Ringlog loses must stay.
+# The cases that perf/summary publishes. Those that Ringlog loses must stay.
 README_CASES = (*(f"steady-{kib}k-p{count}" for kib, count in STEADY_SHAPES), "disk-16k-p256", "disk-16k-p2000",
                 "unbatched-200", "unbatched-1", "shards-64")
 

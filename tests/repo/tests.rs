@@ -4,6 +4,7 @@
 mod documents;
 mod layers;
 mod logs;
+mod manual;
 mod tree;
 
 fn assert_none(findings: impl IntoIterator<Item = String>) {
