@@ -55,14 +55,24 @@ pub fn plain_value(name: &str, value: &str) -> Result<String, String> {
     })
 }
 
-fn parse_millis(text: &str) -> Result<i64, String> {
+/// Parses a duration such as `30s` or `1h 30m`.
+///
+/// # Errors
+/// What the text must be.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit == "M") {
         return Err("M may mean minutes or months; write 30m or 30d".to_owned());
     }
-    let duration = humantime::parse_duration(&text.to_lowercase()).ok();
-    let whole = duration.filter(|it| it.subsec_nanos().is_multiple_of(1_000_000));
-    let millis = whole.and_then(|duration| i64::try_from(duration.as_millis()).ok());
-    millis.ok_or_else(|| "must be whole milliseconds, or a duration such as 30s, 15m, 12h or 7d".to_owned())
+    humantime::parse_duration(&text.to_lowercase())
+        .map_err(|_| "must be a duration such as 500ms, 30s, 15m, 12h or 7d".to_owned())
+}
+
+fn parse_millis(text: &str) -> Result<i64, String> {
+    let duration = parse_duration(text)?;
+    if !duration.subsec_nanos().is_multiple_of(1_000_000) {
+        return Err("must be whole milliseconds".to_owned());
+    }
+    i64::try_from(duration.as_millis()).map_err(|_| "is too long".to_owned())
 }
 
 /// Parses a size, or a rate in bytes per second.

@@ -384,7 +384,7 @@ pub struct TuneFlags {
     #[arg(long, value_name = "BYTES/s", value_parser = bytes_per_second)]
     pub rate: Option<u64>,
     /// For --rate: how long records stay on the disks.
-    #[arg(long, value_name = "TIME", default_value = "7d", requires = "rate", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "7d", requires = "rate", value_parser = ringlog_admin::units::parse_duration)]
     pub retention: std::time::Duration,
     /// For --rate: the replication factor.
     #[arg(long, value_name = "N", default_value = "3", requires = "rate", value_parser = clap::value_parser!(u64).range(1..))]

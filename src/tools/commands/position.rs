@@ -39,7 +39,7 @@ impl FromStr for Position {
             return Ok(before.map_or(Position::Offset(number), Position::BeforeEnd));
         }
         let age = text.strip_prefix('-').or_else(|| text.strip_suffix("ago")).unwrap_or(text);
-        if let Ok(age) = humantime::parse_duration(age.trim()) {
+        if let Ok(age) = crate::units::parse_duration(age.trim()) {
             return Ok(Position::Ago(age));
         }
         parse_time(text).map(Position::Time).ok_or_else(|| format!("must be {POSITION_HELP}"))

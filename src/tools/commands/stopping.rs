@@ -26,7 +26,7 @@ pub struct SafeToStop {
     #[arg(value_name = "NODE")]
     id: i32,
     /// Wait up to this long for the answer to become yes, such as 10m.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::units::parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,

@@ -46,7 +46,7 @@ pub struct Restore {
     #[arg(long, conflicts_with = "undo")]
     rehearse: bool,
     /// Fail the rehearsal if the store may lack records of this age, such as 1h. The default is ten upload intervals and 15 s.
-    #[arg(long, value_name = "DURATION", requires = "rehearse", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", requires = "rehearse", value_parser = ringlog_admin::units::parse_duration)]
     max_age: Option<Duration>,
     /// Give the place back to the cluster from which the last restore has taken it.
     #[arg(long, conflicts_with_all = ["brokers", "take_over", "skip_damaged", "keep_expired", "verify"])]

@@ -66,7 +66,7 @@ pub struct Consume {
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
     /// Stop when no record has been printed for this long, such as 10s.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "share")]
+    #[arg(long, value_name = "DURATION", value_parser = crate::units::parse_duration, conflicts_with = "share")]
     stop_when_idle: Option<Duration>,
     /// Stop at the current end, like --to latest.
     #[arg(short = 'e', long)]

@@ -41,7 +41,7 @@ pub enum TxnCommand {
         #[arg(long, value_name = "NAME")]
         topic: Option<String>,
         /// Show only transactions that have been idle for at least this long.
-        #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = crate::units::parse_duration)]
         idle: Duration,
         #[command(flatten)]
         brokers: BrokerFlags,
