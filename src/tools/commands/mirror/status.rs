@@ -52,6 +52,17 @@ fn lag(mirror: &DescribedMirror) -> (i64, i64) {
     mirror.topics.iter().filter(|topic| !is_taken_over(topic)).fold((0, 0), add)
 }
 
+/// The phase of a topic, unless "copying" would contradict the state of its copy.
+fn state_text<'a>(topic: &'a DescribedTopic, copy: Option<&str>) -> &'a str {
+    if topic.phase.as_str() != "copying" || copy != Some(State::Stopped.name()) {
+        topic.phase.as_str()
+    } else if (1..topic.partition_count).contains(&topic.stopped_count) {
+        "partly stopped"
+    } else {
+        "stopped"
+    }
+}
+
 pub(super) async fn run(session: &mut Session, flags: &Status) -> Result<Report, ClientError> {
     let Some(name) = &flags.name else { return list(session).await };
     let mirror = describe_started(session, name, flags.partitions).await?;
@@ -79,15 +90,15 @@ pub(super) async fn run(session: &mut Session, flags: &Status) -> Result<Report,
         Table::new("partitions", &["topic", "partition", "copied end", "source end", "behind", "stopped"]);
     for topic in &mirror.topics {
         let name = || topic.name.as_str().into();
-        let (state, count) = (topic.phase.as_str().into(), topic.partition_count.into());
+        let copy = states.remove(ringlog_mirror::topics::subject(&topic.name).as_str());
         topics.row([
             name(),
-            state,
-            count,
+            Cell::Formatted(state_text(topic, copy).to_owned(), topic.phase.as_str().into()),
+            topic.partition_count.into(),
             topic.stopped_count.into(),
             known(topic.lag),
             seconds(topic.lag_ms),
-            states.remove(ringlog_mirror::topics::subject(&topic.name).as_str()).into(),
+            copy.into(),
         ]);
         for (index, it) in topic.partitions.iter().enumerate() {
             let (copied, source) = (known(it.copied_end), known(it.source_end));
@@ -118,4 +129,27 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
         ]);
     }
     Ok(Report::default().table(table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_whose_copy_has_stopped_isnt_called_copying() {
+        for (phase, stopped_count, copy, text) in [
+            ("copying", 0, State::Behind, "copying"),
+            ("copying", 1, State::Stopped, "partly stopped"),
+            ("copying", 2, State::Stopped, "stopped"),
+            ("paused", 2, State::Stopped, "paused"),
+        ] {
+            let topic = DescribedTopic {
+                phase: phase.into(),
+                partition_count: 2,
+                stopped_count,
+                ..Default::default()
+            };
+            assert_eq!(state_text(&topic, Some(copy.name())), text);
+        }
+    }
 }

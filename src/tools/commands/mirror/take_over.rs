@@ -39,7 +39,7 @@ pub struct Promote {
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_ms)]
     timeout: i32,
     /// The source must get no record for this long, at most 30s.
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_ms)]
+    #[arg(long = "quiet-for", visible_alias = "quiet", value_name = "TIME", default_value = "2s", value_parser = parse_ms)]
     quiet: i32,
     #[command(flatten)]
     acceptance: Acceptance,
@@ -64,8 +64,7 @@ pub struct Failover {
 }
 
 pub(super) fn parse_ms(text: &str) -> Result<i32, String> {
-    let time = humantime::parse_duration(text).ok().and_then(|time| time.as_millis().try_into().ok());
-    time.ok_or_else(|| "must be a duration such as 500ms, 30s or 5m".to_owned())
+    crate::units::parse_duration(text)?.as_millis().try_into().map_err(|_| "must be at most 24d".to_owned())
 }
 
 fn topics_text(names: &[Str]) -> String {
