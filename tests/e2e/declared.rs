@@ -76,3 +76,15 @@ fn no_record_is_lost_without_the_flag_and_a_refused_file_changes_nothing() {
     );
     assert_eq!(cluster.json("topic list")["topics"].as_array().map(Vec::len), Some(3));
 }
+
+#[test]
+fn throttled_replicas_count_only_if_the_file_names_them() {
+    let (folder, cluster) = (TestDir::new("declared-throttle-files"), cluster("declared-throttle"));
+    cluster.expect("topic create t --set follower.replication.throttled.replicas=*", "");
+    let text = "[[topic]]\nname = 't'\nsettings = { 'leader.replication.throttled.replicas' = '0:1' }\n";
+    let apply = format!("apply {}", save(&folder, text));
+    assert_eq!(cluster.json(&apply)["applied"], 1);
+    assert_eq!(cluster.json(&apply)["applied"], 0);
+    assert!(cluster.expect("topic describe t", "").contains("follower.replication.throttled.replicas"));
+    assert!(!cluster.expect("export", "").contains("throttled"));
+}

@@ -63,6 +63,12 @@ async fn topics(session: &mut Session, file: &Declaration) -> Result<SortedMap<S
     }
     let mut settings = own_settings(session, topics.keys().cloned().map(Resource::Topic).collect()).await?;
     topics.retain(|name, topic| settings.remove(name).map(|found| topic.settings = found).is_some());
+    // A move sets its throttles and removes them again, so they count only if the file names them.
+    for (name, topic) in &mut topics {
+        let is_named =
+            |key: &str| file.topics.get(name).is_some_and(|it| it.value.settings.contains_key(key));
+        topic.settings.retain(|key, _| !moves::THROTTLE_LISTS.contains(&key.as_str()) || is_named(key));
+    }
     Ok(topics)
 }
 
@@ -80,10 +86,7 @@ async fn own_settings(
                 Err(refusal) if refusal.code == ErrorCode::UnknownTopicOrPartition.code() => continue,
                 other => other?,
             };
-            // A move sets its throttles, and removes them again.
-            let own = found.iter().filter(|it| {
-                it.config_source == resources[0].source() && !it.name.ends_with(".throttled.replicas")
-            });
+            let own = found.iter().filter(|it| it.config_source == resources[0].source());
             all.insert(
                 name,
                 own.filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string()))).collect(),
