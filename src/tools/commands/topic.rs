@@ -2,6 +2,7 @@
 
 use super::advice::explain;
 use super::confirm::TopicConfirmFlags;
+use super::contents::topic_name;
 use super::deletion::{self, DeleteRecords, DeleteTopics};
 use super::health::staleness;
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
@@ -10,6 +11,7 @@ use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource, parse_setting, settings_table};
 use super::{placement, retention};
 use clap::{Args, Subcommand};
+use ringlog_admin::moves::{self, Moving};
 use ringlog_admin::partitions::EARLIEST_LOCAL;
 use ringlog_admin::settings::value_of;
 use ringlog_admin::topics::{self, Storage};
@@ -19,6 +21,9 @@ use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 
 /// Time limit for creating topics and partitions, in ms.
 pub(crate) const TIMEOUT_MS: i32 = 30_000;
+
+/// How long `topic list` waits for the moves in progress, in ms.
+const MOVES_TIMEOUT_MS: i32 = 2000;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum TopicCommand {
@@ -115,8 +120,29 @@ pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result
 
 async fn list(session: &mut Session, internal: bool) -> Result<Report, ClientError> {
     let storage = session.storage_after_election(None).await?;
-    let table = topics_table(&session.metadata(None).await?.topics, &storage, internal);
+    let mut topics = session.metadata(None).await?.topics;
+    let are_in_sync =
+        topics.iter().flat_map(|it| &it.partitions).all(|it| it.isr_nodes.len() == it.replica_nodes.len());
+    if !are_in_sync && !storage.is_stale {
+        // Listing topics needs neither the permission to list moves nor an active controller.
+        let moving = session.run(moves::list(MOVES_TIMEOUT_MS)).await.unwrap_or_default();
+        remove_new_replicas(&mut topics, &SortedMap::from_iter(moving));
+    }
+    let table = topics_table(&topics, &storage, internal);
     Ok(Report { problems: Vec::from_iter(staleness(&storage)), ..Report::default() }.table(table))
+}
+
+/// Removes the replicas that moves are adding. The metadata lists them like replicas that have fallen behind.
+fn remove_new_replicas(topics: &mut [MetadataResponseTopic], moving: &SortedMap<Place, Moving>) {
+    for topic in topics {
+        let name = topic_name(topic);
+        for partition in &mut topic.partitions {
+            if let Some(it) = moving.get(&(name.clone(), partition.partition_index)) {
+                partition.replica_nodes.retain(|id| !it.adding.contains(id));
+                partition.isr_nodes.retain(|id| !it.adding.contains(id));
+            }
+        }
+    }
 }
 
 fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: bool) -> Table {
@@ -261,4 +287,27 @@ async fn add_partitions(
 ) -> Result<(), ClientError> {
     let Some(count) = flags.partitions else { return Ok(()) };
     session.run(topics::add_partitions(&flags.topic, count, validate_only, TIMEOUT_MS)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::generated::metadata_response::MetadataResponsePartition;
+
+    #[test]
+    fn the_new_replicas_of_a_move_neither_count_nor_hide_a_missing_one() {
+        let partition = |(partition_index, isr_nodes)| MetadataResponsePartition {
+            partition_index,
+            replica_nodes: vec![1, 3, 4, 2],
+            isr_nodes,
+            ..Default::default()
+        };
+        let partitions = [(0, vec![1, 2]), (1, vec![1, 3])].map(partition).into();
+        let mut topics = [MetadataResponseTopic { name: Some("t".into()), partitions, ..Default::default() }];
+        let moving =
+            || Moving { before: vec![1, 2], after: vec![1, 3, 4], adding: vec![3, 4], removing: vec![2] };
+        remove_new_replicas(&mut topics, &[0, 1].map(|index| (("t".to_owned(), index), moving())).into());
+        let table = topics_table(&topics, &Storage::default(), false);
+        assert_eq!(table.rows[0][2..4], [Cell::Number(2), Cell::Number(1)]);
+    }
 }
