@@ -1,8 +1,7 @@
 //! Evens out one role among the brokers: holding a replica, or being the preferred leader.
 //!
 //! The goals, in order of priority: spread each topic over the brokers, give them the same number of partitions, and give
-//! them the same bytes. No step for one goal harms a higher one. The Kafka protocol doesn't report traffic, so a partition's
-//! size is used as a proxy for its leader's traffic.
+//! them the same bytes: those that replicas store, or those that leaders send and receive. No step for one goal harms a higher one.
 
 use super::{Partition, Placements};
 use ringlog_base::{Order, SortedMap, SortedSet};
@@ -20,6 +19,13 @@ pub(crate) enum Role {
 }
 
 impl Role {
+    fn bytes(self, partition: &Partition) -> i64 {
+        match self {
+            Role::Replica => partition.bytes,
+            Role::Leader => partition.traffic,
+        }
+    }
+
     fn holders(self, partition: &Partition) -> &[i32] {
         match self {
             Role::Replica => &partition.replicas,
@@ -41,14 +47,14 @@ impl Holding {
         self.by_topic.get(&topic).map_or(0, SortedSet::len)
     }
 
-    fn add(&mut self, index: usize, partition: &Partition) {
+    fn add(&mut self, index: usize, partition: &Partition, role: Role) {
         self.by_topic.entry(partition.topic).or_default().insert(index);
-        (self.count, self.bytes) = (self.count + 1, self.bytes + partition.bytes);
+        (self.count, self.bytes) = (self.count + 1, self.bytes + role.bytes(partition));
     }
 
-    fn remove(&mut self, index: usize, partition: &Partition) {
+    fn remove(&mut self, index: usize, partition: &Partition, role: Role) {
         self.by_topic.entry(partition.topic).or_default().remove(&index);
-        (self.count, self.bytes) = (self.count - 1, self.bytes - partition.bytes);
+        (self.count, self.bytes) = (self.count - 1, self.bytes - role.bytes(partition));
     }
 }
 
@@ -68,7 +74,7 @@ impl<'a> Evening<'a> {
         let mut holdings: SortedMap<i32, Holding> = balanced.map(|it| (it.id, Holding::default())).collect();
         for (index, partition) in all.partitions.iter().enumerate() {
             for id in role.holders(partition) {
-                holdings.get_mut(id).into_iter().for_each(|it| it.add(index, partition));
+                holdings.get_mut(id).into_iter().for_each(|it| it.add(index, partition, role));
             }
         }
         let topics: SortedSet<usize> = all.partitions.iter().map(|it| it.topic).collect();
@@ -96,8 +102,8 @@ impl<'a> Evening<'a> {
 
     fn pass(&mut self, index: usize, from: i32, to: i32) {
         let partition = &self.all.partitions[index];
-        self.holdings.entry(from).or_default().remove(index, partition);
-        self.holdings.entry(to).or_default().add(index, partition);
+        self.holdings.entry(from).or_default().remove(index, partition, self.role);
+        self.holdings.entry(to).or_default().add(index, partition, self.role);
         let swapped = |id: &i32| {
             if *id == from {
                 to
@@ -132,7 +138,7 @@ impl<'a> Evening<'a> {
                 let (giver, taker) = (&self.holdings[&from], &self.holdings[&to]);
                 let Some(gap @ 2..) = count(giver).checked_sub(count(taker)) else { break };
                 let wanted = (giver.bytes - taker.bytes) / i64::try_from(gap).unwrap_or(i64::MAX);
-                let distance = |index: &usize| self.all.partitions[*index].bytes.abs_diff(wanted);
+                let distance = |index: &usize| self.role.bytes(&self.all.partitions[*index]).abs_diff(wanted);
                 if let Some(index) = choices(self, from, to).into_iter().min_by_key(distance) {
                     self.pass(index, from, to);
                     return true;
@@ -203,7 +209,7 @@ impl<'a> Evening<'a> {
         for (topic, held) in &self.holdings[&from].by_topic {
             let is_spare = held.len() > self.holdings[&to].of_topic(*topic);
             for &index in held.iter().filter(|index| self.may_pass(**index, from, to)) {
-                let bytes = self.all.partitions[index].bytes;
+                let bytes = self.role.bytes(&self.all.partitions[index]);
                 offers.push((Some(*topic), bytes, index));
                 offers.extend(is_spare.then_some((None, bytes, index)));
             }

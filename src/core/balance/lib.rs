@@ -28,6 +28,8 @@ pub struct Partition {
     pub replicas: Vec<i32>,
     /// Size of one replica; 0 if unknown.
     pub bytes: i64,
+    /// The load on its leader, in any unit that all partitions share.
+    pub traffic: i64,
 }
 
 /// A reassignment: the partition's index in the list of partitions, and its new replicas.
@@ -171,7 +173,7 @@ impl Placements {
     }
 
     /// Evens out the replicas and then the preferred leaders, as far as possible: those of each topic, their numbers, and
-    /// their bytes. No replica moves into a rack that has another replica of its partition. Returns at most `limit` changes.
+    /// their bytes or traffic. No replica moves into a rack that has another replica of its partition. Returns at most `limit` changes.
     #[must_use]
     pub fn balance(mut self, limit: usize) -> Vec<Change> {
         let (before, mut changed) = (self.partitions.clone(), SortedSet::new());

@@ -7,7 +7,8 @@ fn placements(racks: &[(i32, &str)], replicas: &[&[i32]]) -> Placements {
         let rack = Some(rack.to_owned()).filter(|name| !name.is_empty());
         Broker { id, rack, is_balanced: true }
     };
-    let partition = |replicas: &&[i32]| Partition { topic: 0, replicas: replicas.to_vec(), bytes: 100 };
+    let partition =
+        |replicas: &&[i32]| Partition { topic: 0, replicas: replicas.to_vec(), bytes: 100, traffic: 100 };
     Placements::new(racks.iter().map(broker).collect(), replicas.iter().map(partition).collect())
 }
 
@@ -48,7 +49,7 @@ fn draw(random: &mut Random) -> Placements {
     let partition = |_| {
         let mut free = ids[..used.max(factor)].to_vec();
         let replicas = (0..factor).map(|_| free.remove(below(free.len()))).collect();
-        Partition { topic: 0, replicas, bytes: 1 }
+        Partition { topic: 0, replicas, bytes: 1, traffic: 1 }
     };
     let partitions = (0..40).map(partition).collect();
     Placements::new(brokers, partitions)
@@ -149,17 +150,19 @@ fn check_end(seed: u64, first: &Placements, all: &Placements, copies: usize) {
     assert_eq!(copies, balanced.iter().map(gained).sum(), "seed {seed}: nothing moves twice");
 }
 
-/// Three brokers have some topics of different sizes and an empty one, and two brokers join them.
+/// Three brokers have some topics of unrelated sizes and traffic and an empty one, and two brokers join them.
 fn grown(random: &mut Random) -> Placements {
     let mut partitions = Vec::new();
     for topic in 0..2 + usize::try_from(random.below(4)).expect("small") {
         let (count, size) =
             if topic == 0 { (50, 0) } else { (20 + random.below(30), 1000 << random.below(8)) };
+        let rate = size.min(1) * (1000 << random.below(8));
         for _ in 0..count {
             let mut replicas = vec![1, 2, 3];
             replicas.rotate_left(partitions.len() % 3);
             let bytes = (size + random.below(size + 1)).cast_signed();
-            partitions.push(Partition { topic, replicas, bytes });
+            let traffic = (rate + random.below(4 * rate + 1)).cast_signed();
+            partitions.push(Partition { topic, replicas, bytes, traffic });
         }
     }
     Placements::new(
@@ -169,7 +172,7 @@ fn grown(random: &mut Random) -> Placements {
 }
 
 #[test]
-fn one_balance_evens_each_topic_and_the_bytes_of_replicas_and_leaders() {
+fn one_balance_evens_each_topic_and_the_bytes_of_replicas_and_the_traffic_of_leaders() {
     Seeds::new(40, 2000).run(|seed| {
         let mut all = grown(&mut Random::new(seed));
         all.apply(&all.clone().balance(usize::MAX));
@@ -177,8 +180,8 @@ fn one_balance_evens_each_topic_and_the_bytes_of_replicas_and_leaders() {
             [1, 2, 3, 4, 5].map(|id| all.partitions.iter().map(|it| of(id, it)).sum::<i64>())
         };
         let bytes = each(&|id, it| it.bytes * i64::from(it.replicas.contains(&id)));
-        let led_bytes = each(&|id, it| it.bytes * i64::from(it.replicas[0] == id));
-        for loads in [bytes, led_bytes] {
+        let traffic = each(&|id, it| it.traffic * i64::from(it.replicas[0] == id));
+        for loads in [bytes, traffic] {
             let mean = loads.iter().sum::<i64>() / 5;
             assert!(loads.iter().all(|it| (it - mean).abs() * 100 <= mean * 15), "seed {seed}: {loads:?}");
         }

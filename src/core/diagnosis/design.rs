@@ -129,6 +129,14 @@ fn no_spare_replica(facts: &Facts) -> Option<Finding> {
     Some(finding.at(Level::Note))
 }
 
+/// Says how to find the keys that make a partition busy. The diagnosis itself reads no records.
+pub(crate) fn finding_keys(topic: &str, partition: i32) -> String {
+    format!(
+        "`ringlog consume {topic} -p {partition} --from -10000 -e --format '%k\\n' | sort | uniq -c | sort -rn | head` shows \
+         the most frequent keys."
+    )
+}
+
 fn skewed_keys(facts: &Facts) -> impl Iterator<Item = Finding> {
     // The size of a partition without a leader may be unknown, which would make the others look large.
     own_topics(facts).filter(|topic| topic.partitions.iter().all(|it| it.leader.is_some())).filter_map(|topic| {
@@ -140,7 +148,10 @@ fn skewed_keys(facts: &Facts) -> impl Iterator<Item = Finding> {
             Kind::Uneven.warning(
                 format!("Partition {index} of topic {name} has {bytes}, the others {} on average.", size(others)),
                 "One broker and one consumer do most of the work, and more partitions or consumers won't help.",
-                "Use keys that are more diverse, or no key where the order doesn't matter.",
+                format!(
+                    "Use keys that are more diverse, or no key where the order doesn't matter. {}",
+                    finding_keys(name, index)
+                ),
             )
         })
     })
@@ -159,7 +170,7 @@ fn loads(facts: &Facts) -> [SortedMap<i32, Load>; 2] {
         it.partitions.iter().map(move |it| balance::Partition {
             topic,
             replicas: it.replicas.clone(),
-            bytes: 0,
+            ..balance::Partition::default()
         })
     });
     let mut partitions: Vec<_> = partitions.collect();

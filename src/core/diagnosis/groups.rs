@@ -352,8 +352,9 @@ fn scaling_advice(readings: &[&Reading]) -> String {
     if let Some(hot) = read.iter().copied().find(|it| it.log.write_rate > 0.75 * written && has_siblings(it))
     {
         return format!(
-            "Most records go to one hot partition, {}, so more consumers won't help. Spread the producers' keys.",
-            partitions(&[hot])
+            "Most records go to one hot partition, {}, so more consumers won't help. Spread the producers' keys. {}",
+            partitions(&[hot]),
+            crate::design::finding_keys(&hot.progress.topic, hot.progress.partition)
         );
     }
     let members: SortedSet<&str> = read.iter().map(|it| it.progress.reader.as_str()).collect();

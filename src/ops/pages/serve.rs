@@ -143,6 +143,13 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
             Some(activity::page(&*pages.node))
         })
         .shared(ACTIVITY_SHARED),
+        route(
+            "/traffic",
+            of_activity,
+            "the bytes that clients have used of each partition, as JSON",
+            |pages, _| Some(crate::traffic::page(&*pages.node)),
+        )
+        .shared(ACTIVITY_SHARED),
         route("/identity", of_identity, "the IDs of the cluster and of this node", |pages, _| {
             Some(Page::json(format!(
                 "{}\n",

@@ -1,8 +1,10 @@
-//! The traffic and the size of every topic of the cluster, for the console.
+//! The traffic and the size of every topic of the cluster, for the console, and the page `/traffic`.
 
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
+use ringlog_http::Page;
 use ringlog_peer::query::{Answer, NodeHandle, PartitionUse, Query, SLICE};
 use ringlog_wire::Str;
+use serde_json::json;
 
 /// Shards report their partitions in chunks. At most this many chunks are requested; further partitions are left out.
 const SLICES_MAX: usize = 200;
@@ -46,33 +48,48 @@ pub(crate) fn read_busy(node: &dyn NodeHandle) -> Reading {
     Reading { is_partial: true, ..reading }
 }
 
-/// Collects the traffic and the size of every topic from all shards of all brokers, one chunk of partitions at a time.
+/// Collects the traffic and the size of every topic from all shards of all brokers.
 pub(crate) fn read_all(node: &dyn NodeHandle) -> SortedMap<String, TopicTraffic> {
-    let (mut topics, mut after) = (SortedMap::new(), None);
+    let mut topics: SortedMap<String, TopicTraffic> = SortedMap::new();
+    visit_replicas(node, |used| {
+        let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes, used.size_bytes, 1];
+        let sum = topics.entry(used.topic.to_string()).or_default();
+        sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+    });
+    topics
+}
+
+/// The bytes that clients have written and read since the replicas were opened, by topic and partition.
+pub(crate) fn page(node: &dyn NodeHandle) -> Page {
+    let mut topics: SortedMap<String, SortedMap<i32, u64>> = SortedMap::new();
+    let is_complete = visit_replicas(node, |used| {
+        if let bytes @ 1.. = used.produced_bytes + used.fetched_bytes {
+            let partitions = topics.entry(used.topic.to_string()).or_default();
+            *partitions.entry(used.partition.partition.0).or_default() += bytes;
+        }
+    });
+    Page::json(format!("{}\n", json!({ "topics": topics, "is_partial": !is_complete })))
+}
+
+/// Visits the replicas on all shards of all brokers, one chunk at a time. Returns false if some may be missing.
+fn visit_replicas(node: &dyn NodeHandle, mut visit: impl FnMut(&PartitionUse)) -> bool {
+    let (mut after, mut is_complete): (Option<TopicPartition>, _) = (None, true);
     for _ in 0..SLICES_MAX {
-        after = add_slices(&node.ask_cluster(&Query::Partitions { after }), &mut topics);
+        let answers = node.ask_cluster(&Query::Partitions { after });
+        let slices = answers.iter().filter_map(slice_in);
+        is_complete &= slices.clone().count() == answers.len();
+        // All chunks are complete up to this partition. The next chunks repeat the later ones.
+        after = slices.clone().filter_map(|slice| Some(slice.get(SLICE - 1)?.partition)).min();
+        slices.flatten().filter(|used| after.is_none_or(|end| used.partition <= end)).for_each(&mut visit);
         if after.is_none() {
-            break;
+            return is_complete;
         }
     }
-    topics
+    false
 }
 
 fn slice_in(answer: &Answer) -> Option<&[PartitionUse]> {
     if let Answer::Partitions(slice) = answer { Some(slice) } else { None }
-}
-
-/// Adds the shards' chunks to the sums per topic. If a shard has more partitions, returns the partition up to which all
-/// chunks are complete. Later partitions aren't added, because the next chunks repeat them.
-fn add_slices(answers: &[Answer], sums: &mut SortedMap<String, TopicTraffic>) -> Option<TopicPartition> {
-    let slices = answers.iter().filter_map(slice_in);
-    let end = slices.clone().filter_map(|slice| Some(slice.get(SLICE - 1)?.partition)).min();
-    for used in slices.flatten().filter(|used| end.is_none_or(|end| used.partition <= end)) {
-        let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes, used.size_bytes, 1];
-        let sum = sums.entry(used.topic.to_string()).or_default();
-        sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-    }
-    end
 }
 
 #[cfg(test)]

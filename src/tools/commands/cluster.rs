@@ -5,7 +5,7 @@ use super::advice::explain;
 use super::confirm::counted;
 use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
-use super::placement::{self, Drain, Forget, Move, MoveFlags, Moves};
+use super::placement::{self, Drain, Forget, Move, Moves};
 use super::position::time_text;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
@@ -76,8 +76,8 @@ pub enum ClusterCommand {
     /// replicas of a partition in different racks if they can. A partition without a leader can't be copied: they move
     /// the others, and then fail with its name.
     Drain(Drain),
-    /// Spread each topic's replicas and leaders, and their bytes, evenly over all brokers, for example after adding one.
-    Balance(MoveFlags),
+    /// Spread each topic's replicas and leaders, their bytes and their traffic evenly over all brokers, for example after adding one.
+    Balance(placement::Balance),
     /// Move the replicas of one partition to the brokers that you name.
     Move(Move),
     /// Show the partitions that are moving, with their progress and throttles; cancel or throttle the moves.
@@ -105,7 +105,7 @@ impl ClusterCommand {
             ClusterCommand::SafeToStop(command) => &command.brokers,
             ClusterCommand::Maintenance(command) => &command.brokers,
             ClusterCommand::Drain(command) => &command.flags.brokers,
-            ClusterCommand::Balance(flags) => &flags.brokers,
+            ClusterCommand::Balance(command) => &command.flags.brokers,
             ClusterCommand::Forget(command) => &command.brokers,
             ClusterCommand::Voters(command) => command.brokers(),
             ClusterCommand::Move(command) => &command.brokers,
@@ -127,7 +127,7 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
         ClusterCommand::SafeToStop(command) => stopping::run(session, command).await,
         ClusterCommand::Maintenance(command) => maintenance::run(session, command).await,
         ClusterCommand::Drain(command) => placement::drain(session, command).await,
-        ClusterCommand::Balance(flags) => placement::balance(session, flags).await,
+        ClusterCommand::Balance(command) => placement::balance(session, command).await,
         ClusterCommand::Forget(command) => placement::forget(session, command).await,
         ClusterCommand::Voters(command) => voters::run(session, command).await,
         ClusterCommand::Move(command) => placement::move_partition(session, command).await,

@@ -151,6 +151,16 @@ async fn unclean_losses(
     Ok(losses)
 }
 
+/// Lets the preferred replicas of these partitions lead, where they are in sync and not in maintenance.
+pub(crate) async fn prefer(session: &mut Session, places: &[Place]) -> Result<(), ClientError> {
+    let brokers = maintenance::modes(session).await?;
+    let need = |it: &Partition| {
+        let is_in_sync = it.replica_nodes.first().is_some_and(|id| it.isr_nodes.contains(id));
+        if is_in_sync && need(it, false, &brokers) == Need::Election { Need::Election } else { Need::Nothing }
+    };
+    elect(session, places, false, &need).await.map(drop)
+}
+
 /// Repeats the elections until the metadata shows their results, and returns the new leaders. A broker that has just
 /// restarted needs a moment before its replicas are in sync.
 async fn elect(

@@ -133,12 +133,28 @@ impl Pages {
                 target.bootstrap[0], found.contact
             );
         }
+        Ok(Pages::guess(found, &login, scope))
+    }
+
+    /// Like `of_cluster`, for a command that has a session. `admin` is the value of `--admin`.
+    pub(crate) async fn of_session(
+        session: &mut Session,
+        admin: Option<&str>,
+    ) -> Result<Self, ringlog_client::ClientError> {
+        let (found, login) = (Found::ask(session).await?, session.page_login.clone());
+        Ok(match admin.or(session.admin.as_deref()) {
+            Some(address) => Pages { cluster: found.cluster, ..Pages::at(address.to_owned(), login) },
+            None => Pages::guess(found, &login, Scope::Cluster),
+        })
+    }
+
+    fn guess(found: Found, login: &PageLogin, scope: Scope) -> Self {
         let node = found.contact_id().filter(|_| scope == Scope::Broker);
         let others =
             found.brokers.into_iter().map(|(_, address)| address).filter(|_| scope == Scope::Cluster);
         let mut addresses = likely_addresses(&[found.contact].into_iter().chain(others).collect::<Vec<_>>());
         addresses.truncate(GUESSES_MAX);
-        Ok(Pages { addresses, login: login.for_guessed_address(), cluster: found.cluster, node })
+        Pages { addresses, login: login.clone().for_guessed_address(), cluster: found.cluster, node }
     }
 
     /// Requests a page. `None` if the broker doesn't have it.

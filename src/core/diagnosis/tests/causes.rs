@@ -76,7 +76,7 @@ fn a_member_that_fetches_is_judged_by_its_own_rhythm() {
 fn a_hot_partition_and_a_record_that_ends_its_readers_are_named() {
     let mut hot = group(&[reading(0, 40, 2, 5), reading(1, 0, 0, 5)], |_| ());
     hot.readings[0].log.write_rate = 100.0;
-    only(&hot, Kind::GroupBehind, Level::Warning, &["hot partition, t-0"]);
+    only(&hot, Kind::GroupBehind, Level::Warning, &["hot partition, t-0", "ringlog consume t -p 0 "]);
     let long = Condition::LongRebalance { group: "g".into(), for_ms: 90_000 };
     let restless = with(group(&[reading(3, 50, 50, 5)], |_| ()), 1, long);
     only(&restless, Kind::GroupRebalancing, Level::Warning, &["offset 1000 of t-3"]);

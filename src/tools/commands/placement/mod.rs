@@ -4,6 +4,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `places` | where the replicas are, and how large |
+//! | `traffic` | how busy the partitions are |
 //! | `moves` | moves them, and prints the progress |
 //! | `throttle` | limits how fast they move |
 //! | `control` | `cluster move` and `cluster moves` |
@@ -12,13 +13,15 @@ mod control;
 mod moves;
 mod places;
 mod throttle;
+mod traffic;
 
 pub(crate) use control::{Move, Moves, control_moves, move_partition};
 
+use super::activity::AdminFlags;
 use super::confirm::ConfirmFlags;
-use super::maintenance;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
+use super::{elect, maintenance};
 use clap::Args;
 use moves::carry_out;
 use places::{Places, table_of};
@@ -37,7 +40,7 @@ const LEAVING_PAUSE: Duration = Duration::from_millis(500);
 
 /// How replicas are moved.
 #[derive(Clone, Debug, Args)]
-pub struct MoveFlags {
+pub(crate) struct MoveFlags {
     /// Show what would move, and move nothing.
     #[arg(long)]
     dry_run: bool,
@@ -57,6 +60,18 @@ pub struct Drain {
     /// IDs of the brokers.
     #[arg(required = true, value_name = "BROKER")]
     ids: Vec<i32>,
+    #[command(flatten)]
+    pub(crate) flags: MoveFlags,
+}
+
+/// The arguments of `ringlog cluster balance`.
+#[derive(Clone, Debug, Args)]
+pub struct Balance {
+    /// Measure the traffic of the partitions for this long, to even out that of the leaders.
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = crate::units::parse_duration)]
+    measure_for: Duration,
+    #[command(flatten)]
+    admin: AdminFlags,
     #[command(flatten)]
     pub(crate) flags: MoveFlags,
 }
@@ -108,19 +123,30 @@ pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Repo
     }
 }
 
-pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<Report, ClientError> {
-    let places = Places::gather(session).await?;
+pub(crate) async fn balance(session: &mut Session, command: &Balance) -> Result<Report, ClientError> {
+    let Balance { measure_for, admin, flags } = command;
+    let traffic = traffic::measure(session, admin.admin.as_deref(), *measure_for).await;
+    let mut places = Places::gather(session).await?;
+    let basis = match traffic {
+        Ok(traffic) => {
+            places.set_traffic(&traffic);
+            "traffic".to_owned()
+        }
+        Err(why) => format!("size ({why})"),
+    };
     let mut changes = places.placements().balance(usize::MAX);
     let problems = places.remove_offline(&mut changes).into_iter().collect();
     let changes = places.changes(changes);
-    let mut report = Report { problems, ..Report::default() };
+    let mut report = Report { problems, ..Report::default() }.fact("leaders evened by", basis.as_str());
     let left_out = places.left_out();
     if !left_out.is_empty() {
         report = report.fact("left out, in maintenance or cordoned", &left_out[..]);
     }
     let report = report.table(table_of(&changes));
     if !flags.dry_run {
+        let moved = Vec::from_iter(changes.iter().map(|it| (it.topic.clone(), it.partition)));
         carry_out(session, changes, flags.at_once, Factor::Stays, flags.throttle).await?;
+        elect::prefer(session, &moved).await?;
     }
     Ok(report)
 }

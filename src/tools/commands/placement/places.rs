@@ -6,9 +6,9 @@ use crate::maintenance;
 use crate::report::{Cell, Table};
 use crate::session::Session;
 use ringlog_admin::cluster::{Disks, disks};
-use ringlog_admin::place_text;
+use ringlog_admin::{Place, place_text};
 use ringlog_balance::{Broker, Partition, Placements};
-use ringlog_base::SortedSet;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_metrics::Sum;
 
@@ -70,11 +70,8 @@ impl Places {
             for partition in &topic.partitions {
                 let place = (name.to_owned(), partition.partition_index);
                 let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.after).clone();
-                partitions.push(Partition {
-                    topic: nth,
-                    replicas,
-                    bytes: sizes.of_partition(&place).unwrap_or(0),
-                });
+                let bytes = sizes.of_partition(&place).unwrap_or(0);
+                partitions.push(Partition { topic: nth, replicas, bytes, traffic: bytes });
                 offline.extend((partition.leader_id < 0).then_some(names.len()));
                 names.push(place);
                 in_sync.push(partition.isr_nodes.clone());
@@ -110,6 +107,13 @@ impl Places {
             0 => format!("{first} has no leader; try again when it has one"),
             more => format!("{first} and {more} more have no leader; try again when they have one"),
         })
+    }
+
+    /// Replaces the sizes, which stand for the traffic until it is measured.
+    pub(super) fn set_traffic(&mut self, traffic: &SortedMap<Place, i64>) {
+        for (place, partition) in self.names.iter().zip(&mut self.partitions) {
+            partition.traffic = traffic.get(place).copied().unwrap_or(0);
+        }
     }
 
     pub(super) fn placements(&self) -> Placements {
