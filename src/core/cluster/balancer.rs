@@ -1,12 +1,14 @@
-//! Moves replicas to brokers that have far fewer than their share, such as new brokers (`auto.balance`). It is a pure
-//! state machine of the active controller that reads the metadata and returns reassignments.
+//! Gives the internal topics the replicas that they lack, and moves replicas to brokers that have far fewer than their share,
+//! such as new brokers (`auto.balance`). It is a pure state machine of the active controller that reads the metadata and
+//! returns reassignments.
 //!
 //! Only a few partitions move at a time, and the next moves start when those are complete. The balancer pauses while
 //! replicas are out of sync or someone else's reassignment runs, and for a while afterwards. Its state isn't
 //! replicated: a new active controller continues from the metadata.
 
-use super::command::Reassignment;
+use super::command::{Command, Reassignment};
 use super::entry::{PartitionEntry, Topic, without};
+use super::growth::InternalReplicas;
 use super::state::ClusterState;
 use ringlog_balance::{Broker, Change, Load, Partition, Placements};
 use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicPartition};
@@ -53,8 +55,35 @@ pub enum ShortageKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalanceStep {
     pub moves: Vec<Reassignment>,
-    /// The broker that is furthest below its share; `None` if all brokers are close to their shares.
-    pub shortage: Option<Shortage>,
+    pub cause: MoveCause,
+    /// A change of settings that goes with the moves.
+    pub settings: Option<Command>,
+}
+
+/// Why partitions move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveCause {
+    /// An internal topic has fewer replicas than configured.
+    Growth,
+    /// Has the broker that is furthest below its share; `None` if all brokers are close to their shares.
+    Uneven(Option<Shortage>),
+}
+
+impl BalanceStep {
+    #[must_use]
+    pub fn commands(self) -> Vec<Command> {
+        let reassign =
+            Command::Reassign { moves: self.moves, factor_may_change: self.cause == MoveCause::Growth };
+        [reassign].into_iter().chain(self.settings).collect()
+    }
+}
+
+/// What a balancer works towards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BalanceGoals {
+    pub internal: InternalReplicas,
+    /// The setting `auto.balance`.
+    pub evens_brokers: bool,
 }
 
 /// The reason why no replicas may move now.
@@ -69,6 +98,7 @@ enum Obstacle {
 
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
+    goals: BalanceGoals,
     next_look: Duration,
     /// The start of the current period without disturbances.
     calm_since: Option<Duration>,
@@ -87,6 +117,16 @@ pub struct Balancer {
 }
 
 impl Balancer {
+    #[must_use]
+    pub fn new(goals: BalanceGoals) -> Self {
+        Balancer { goals, ..Balancer::default() }
+    }
+
+    #[must_use]
+    pub fn goals(&self) -> BalanceGoals {
+        self.goals
+    }
+
     /// The number of replicas that still have to move.
     #[must_use]
     pub fn missing(&self) -> usize {
@@ -98,9 +138,14 @@ impl Balancer {
         if now < self.next_look {
             return None;
         }
-        self.next_look = now + if self.is_balancing { STEP_PAUSE } else { LOOK_PAUSE };
+        self.next_look = now + if self.moving.is_empty() { LOOK_PAUSE } else { STEP_PAUSE };
         let applied = Some(state.applied());
         if self.settled_at == applied {
+            return None;
+        }
+        if !self.goals.evens_brokers && self.goals.internal.lacking(state).is_none() {
+            (self.calm_since, self.settled_at) = (None, applied);
+            self.moving.clear();
             return None;
         }
         match self.obstacle(state) {
@@ -123,7 +168,11 @@ impl Balancer {
             return None;
         }
         let step = self.begin_step(state);
-        self.settled_at = applied.filter(|_| step.is_none());
+        if step.is_some() {
+            self.next_look = now + STEP_PAUSE;
+        } else {
+            self.settled_at = applied;
+        }
         step
     }
 
@@ -167,6 +216,33 @@ impl Balancer {
         self.moving.clear();
         let partitions = Vec::from_iter(state.partitions());
         let placements = placements(state, &partitions);
+        let (changes, cause, settings) = if let Some((topic, factor)) = self.goals.internal.lacking(state) {
+            let is_short = |index: &usize| {
+                let (of, _, entry) = partitions[*index];
+                of.id == topic.id && entry.replicas.len() < factor
+            };
+            let short = (0..partitions.len()).filter(is_short).take(BALANCE_MOVES_AT_ONCE);
+            let settings = self.goals.internal.raise_min_isr(state, topic, factor);
+            (placements.set_factor(short, factor).ok()?, MoveCause::Growth, settings)
+        } else {
+            let (changes, shortage) = self.even_out(state, placements)?;
+            (changes, MoveCause::Uneven(shortage), None)
+        };
+        let reassignment = |(index, replicas): Change| {
+            let (topic, partition, _) = partitions[index];
+            let replicas: Vec<NodeId> = replicas.into_iter().map(NodeId).collect();
+            self.moving.insert(TopicPartition { topic: topic.id, partition }, replicas.clone());
+            Reassignment { topic: topic.name.clone(), partition, replicas: Some(replicas) }
+        };
+        Some(BalanceStep { moves: changes.into_iter().map(reassignment).collect(), cause, settings })
+    }
+
+    /// The next changes that even out the brokers, and the broker that needs them most.
+    fn even_out(
+        &mut self,
+        state: &ClusterState,
+        placements: Placements,
+    ) -> Option<(Vec<Change>, Option<Shortage>)> {
         let shares = Shares::of(state, placements.loads());
         (self.is_balancing, self.missing) = (self.is_balancing || shares.is_far_off(), shares.missing());
         if !self.is_balancing || self.final_shares.as_ref() == Some(&shares.all) {
@@ -178,13 +254,7 @@ impl Balancer {
             (self.is_balancing, self.final_shares) = (false, Some(shares.all));
             return None;
         }
-        let reassignment = |(index, replicas): Change| {
-            let (topic, partition, _) = partitions[index];
-            let replicas: Vec<NodeId> = replicas.into_iter().map(NodeId).collect();
-            self.moving.insert(TopicPartition { topic: topic.id, partition }, replicas.clone());
-            Reassignment { topic: topic.name.clone(), partition, replicas: Some(replicas) }
-        };
-        Some(BalanceStep { moves: changes.into_iter().map(reassignment).collect(), shortage: shares.worst() })
+        Some((changes, shares.worst()))
     }
 }
 
@@ -198,14 +268,14 @@ fn placements(state: &ClusterState, partitions: &[(&Topic, PartitionIndex, &Part
     let brokers = active.map(|(id, broker)| Broker {
         id: id.0,
         rack: broker.rack.as_deref().map(str::to_owned),
-        is_balanced: !state.is_in_maintenance(id) && !state.are_all_dirs_cordoned(id),
+        is_balanced: state.takes_moved_replicas(id),
     });
     let topics = partitions.chunk_by(|one, next| one.0.id == next.0.id).enumerate();
     let partitions = topics.flat_map(|(topic, partitions)| {
         partitions.iter().map(move |(.., entry)| Partition {
             topic,
             replicas: entry.replicas.iter().map(|id| id.0).collect(),
-            bytes: 0,
+            ..Partition::default()
         })
     });
     Placements::new(brokers.collect(), partitions.collect())

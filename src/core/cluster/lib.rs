@@ -11,6 +11,7 @@ mod cordon;
 mod decide;
 mod demotion;
 mod entry;
+mod growth;
 mod handover;
 mod loss;
 mod maintenance;
@@ -33,7 +34,7 @@ mod topics;
 mod version;
 
 pub use authors::{Author, Authored};
-pub use balancer::{BalanceStep, Balancer, Shortage, ShortageKind};
+pub use balancer::{BalanceGoals, BalanceStep, Balancer, MoveCause, Shortage, ShortageKind};
 pub use command::{
     Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, LastRun, NewTopic,
     QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, ReplicaHealth, Succession,
@@ -43,6 +44,7 @@ pub use cordon::{INTERNAL_KEYS, LOG_DIRS_KEY};
 pub use decide::{check_config_change, check_new_mirrored_topic, decide, find_mirror};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
+pub use growth::InternalReplicas;
 pub use handover::{Handover, HandoverStep, LeaderMove, overtakes};
 pub use loss::Loss;
 pub use mirror::{

@@ -16,6 +16,7 @@ mod faults;
 mod followers;
 #[cfg(feature = "slow-tests")]
 mod full_disks;
+mod growth;
 #[cfg(feature = "slow-tests")]
 mod half_broken;
 #[cfg(feature = "slow-tests")]

@@ -17,8 +17,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(brokers: i32) -> Self {
-        let mut it =
-            Fixture { state: ClusterState::new("c"), balancer: Balancer::default(), now: Duration::ZERO };
+        let balancer = Balancer::new(BalanceGoals { evens_brokers: true, ..BalanceGoals::default() });
+        let mut it = Fixture { state: ClusterState::new("c"), balancer, now: Duration::ZERO };
         (1..=brokers).for_each(|id| it.add_broker(id));
         it
     }
@@ -60,7 +60,9 @@ impl Fixture {
             self.now += Duration::from_secs(1);
             if let Some(step) = self.balancer.tick(self.now, &self.state) {
                 assert!(step.moves.len() <= BALANCE_MOVES_AT_ONCE, "{step:?}");
-                self.reassign(step.moves);
+                let done = [CommandOutcome::Reassigned(vec![Ok(()); step.moves.len()]), CommandOutcome::Done];
+                let outcomes = Vec::from_iter(step.commands().into_iter().map(|it| self.run(it)));
+                assert!(done.starts_with(&outcomes), "{outcomes:?}");
                 steps += 1;
             }
         }
@@ -224,4 +226,87 @@ fn the_partitions_are_visited_again_only_after_a_change_of_the_metadata() {
     assert_eq!(even.wait(60), 0, "a visit would have found the empty broker");
     even.add_broker(4);
     assert_eq!(even.wait(10), 1);
+}
+
+const INTERNAL: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+
+impl Fixture {
+    /// One broker with the internal topics and one other topic. Three replicas are configured, and `auto.balance` is off.
+    fn single() -> Self {
+        let mut it = Fixture::new(1);
+        it.elect_controller();
+        INTERNAL.iter().chain(&["own"]).for_each(|name| it.create(name, 12, 1));
+        it
+    }
+
+    fn elect_controller(&mut self) {
+        let internal = InternalReplicas { groups: 3, transactions: 3, transactions_min_isr: 2 };
+        self.balancer = Balancer::new(BalanceGoals { internal, evens_brokers: false });
+    }
+
+    /// The replication factors that a topic's partitions have.
+    fn factors(&self, name: &str) -> Vec<usize> {
+        let partitions = &self.state.topic(name).unwrap().partitions;
+        Vec::from_iter(partitions.iter().map(|it| it.replicas.len()).collect::<SortedSet<_>>())
+    }
+
+    fn set(&mut self, target: ConfigTarget, name: &str, edit: ConfigEdit) {
+        self.run(Command::EditConfigs { target, edits: vec![(name.to_owned(), edit)] });
+    }
+}
+
+#[test]
+fn internal_topics_grow_with_the_cluster_up_to_the_configured_factor() {
+    let mut it = Fixture::single();
+    assert_eq!(it.settle(), 0);
+    for (id, factor, min_isr) in [(2, 2, 1), (3, 3, 2), (4, 3, 2)] {
+        it.add_broker(id);
+        it.wait(40);
+        it.elect_controller();
+        assert_eq!(it.wait(100), 0, "a new controller waits for the moves in progress");
+        it.catch_up();
+        it.settle();
+        assert_eq!(INTERNAL.map(|name| it.factors(name)), [[factor]; 3]);
+        let min_isrs = INTERNAL.map(|name| it.state.min_insync_replicas(it.state.topic(name).unwrap()));
+        assert_eq!((min_isrs, it.factors("own")), ([1, min_isr, 1], vec![1]));
+    }
+    assert_eq!(it.loads(), [(48, 48), (36, 0), (36, 0), (0, 0)]);
+}
+
+#[test]
+fn new_replicas_of_internal_topics_go_to_other_racks_and_only_to_brokers_in_service() {
+    let mut it = Fixture::single();
+    for (id, rack) in (1..).zip(["a", "a", "b", "c", "d", "e", "f"]) {
+        let entry = BrokerEntry { rack: Some(rack.into()), fenced: id == 7, ..BrokerEntry::example() };
+        it.state.apply(&MetadataRecord::Broker { id: NodeId(id), entry });
+    }
+    it.set(ConfigTarget::Broker(NodeId(3)), MAINTENANCE_KEY, ConfigEdit::Set("true".to_owned()));
+    it.set(ConfigTarget::Broker(NodeId(4)), CORDON_KEY, ConfigEdit::Set("*".to_owned()));
+    it.settle();
+    assert_eq!(Vec::from_iter(it.loads().iter().map(|load| load.0)), [48, 0, 0, 0, 36, 36, 0]);
+}
+
+#[test]
+fn replicas_that_an_operator_has_removed_dont_return() {
+    let mut it = Fixture::single();
+    (2..=3).for_each(|id| it.add_broker(id));
+    it.settle();
+    let replicas = Some(vec![NodeId(1), NodeId(2)]);
+    let moves = vec![Reassignment { topic: INTERNAL[0].into(), partition: PartitionIndex(0), replicas }];
+    it.run(Command::Reassign { moves, factor_may_change: true });
+    it.run(Command::SetConfigs { target: ConfigTarget::Brokers, configs: SortedMap::new() });
+    it.add_broker(4);
+    it.elect_controller();
+    assert_eq!((it.settle(), it.factors(INTERNAL[0])), (0, vec![2, 3]));
+    it.set(ConfigTarget::Brokers, crate::growth::REDUCED_KEY, ConfigEdit::Remove);
+    assert_eq!((it.settle(), it.factors(INTERNAL[0])), (1, vec![3]));
+}
+
+#[test]
+fn growth_that_was_cancelled_goes_on_after_a_pause() {
+    let mut it = Fixture::single();
+    it.add_broker(2);
+    assert_eq!(it.wait(60), 1);
+    it.reassign(it.balancer.cancel(&it.state));
+    assert_eq!((it.wait(600), it.wait(60)), (0, 1));
 }

@@ -5,6 +5,7 @@ use super::refuse;
 use crate::change::{Election, StateOverrides};
 use crate::command::{CommandError, CommandOutcome, Reassignment};
 use crate::entry::{PartitionEntry, Topic, without};
+use crate::growth::note_reduced;
 use crate::placement::assignment_error;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
@@ -16,6 +17,7 @@ pub(super) fn reassign(
     factor_may_change: bool,
 ) -> (Vec<MetadataRecord>, CommandOutcome) {
     let mut records = Vec::new();
+    let mut reduced = Vec::new();
     let mut seen = SortedSet::new();
     let mut results = Vec::with_capacity(moves.len());
     for request in moves {
@@ -24,9 +26,21 @@ pub(super) fn reassign(
         } else {
             refuse(ErrorCode::InvalidRequest, "the partition is named twice")
         };
+        if decided.is_ok() && lowers_factor(state, request) {
+            reduced.push(request.topic.as_str());
+        }
         results.push(decided.map(|record| records.extend(record)));
     }
+    records.extend(note_reduced(state, &reduced));
     (records, CommandOutcome::Reassigned(results))
+}
+
+fn lowers_factor(state: &ClusterState, request: &Reassignment) -> bool {
+    let index = usize::try_from(request.partition.0).ok();
+    let entry = state.topic(&request.topic).and_then(|topic| topic.partitions.get(index?));
+    entry
+        .zip(request.replicas.as_ref())
+        .is_some_and(|(entry, target)| target.len() < entry.replicas.len() - entry.removing.len())
 }
 
 fn reassign_one(

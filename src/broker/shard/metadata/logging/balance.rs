@@ -1,23 +1,24 @@
 //! The active controller's log lines about the replicas that it moves automatically.
 
 use super::LogLine;
-use ringlog_cluster::{BalanceStep, ShortageKind};
+use ringlog_cluster::{BalanceStep, MoveCause, ShortageKind};
 use ringlog_shard_context::log_format::PartitionList;
 
 /// Describes the next partitions whose replicas move, and why.
 pub(crate) fn balance_step(step: &BalanceStep) -> LogLine {
     let mut partitions = PartitionList::default();
     step.moves.iter().for_each(|moved| partitions.add(&moved.topic, moved.partition));
-    let why = step.shortage.map_or_else(
-        || "to make the brokers' shares even".to_owned(),
-        |it| {
+    let why = match step.cause {
+        MoveCause::Growth => "because an internal topic has fewer replicas than configured".to_owned(),
+        MoveCause::Uneven(None) => "to make the brokers' shares even".to_owned(),
+        MoveCause::Uneven(Some(it)) => {
             let what = match it.kind {
                 ShortageKind::Replicas => "replicas",
                 ShortageKind::Leaders => "preferred leaders",
             };
             format!("because broker {} has {} {what} and its share is {}", it.broker, it.has, it.share)
-        },
-    );
+        }
+    };
     let text = format!("{}, {why}: {partitions}", partitions.counted("is reassigned", "are reassigned"));
     LogLine::info("replicas balanced", text)
 }
@@ -37,8 +38,12 @@ mod tests {
             replicas: Some(vec![NodeId(4)]),
         };
         let shortage = Shortage { broker: NodeId(4), kind: ShortageKind::Replicas, has: 2, share: 9 };
-        let step = BalanceStep { moves: vec![moved(0), moved(1)], shortage: Some(shortage) };
-        let even = BalanceStep { moves: vec![moved(3)], shortage: None };
+        let step = BalanceStep {
+            moves: vec![moved(0), moved(1)],
+            cause: MoveCause::Uneven(Some(shortage)),
+            settings: None,
+        };
+        let even = BalanceStep { moves: vec![moved(3)], cause: MoveCause::Uneven(None), settings: None };
         assert_lines(
             &[balance_step(&step), balance_step(&even)],
             &[

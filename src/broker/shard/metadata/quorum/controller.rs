@@ -10,9 +10,9 @@ use futures_lite::future::or;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{
-    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Handover, HandoverStep, Heartbeat,
-    HeartbeatReply, MetadataRecord, MirrorCommand, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
-    overtakes,
+    BalanceGoals, BalanceStep, Balancer, Command, CommandError, CommandOutcome, Handover, HandoverStep,
+    Heartbeat, HeartbeatReply, InternalReplicas, MetadataRecord, MirrorCommand, QuorumInfo, Reassignment,
+    SessionRules, Sessions, decide, overtakes,
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
@@ -51,7 +51,7 @@ pub(super) struct Controller {
     pending: Option<PendingEntry>,
     /// The brokers' sessions. Only the active controller of a cluster with peers tracks them.
     sessions: Option<Sessions>,
-    /// The balancer, which exists only while `auto.balance` is on.
+    /// The balancer, which only the active controller of a cluster with peers has.
     balancer: Option<Balancer>,
     logger: ClusterLogger,
     /// The metadata as it was before the last committed entry. It is kept until the change has been logged.
@@ -345,22 +345,23 @@ impl MetadataQuorum {
         }
     }
 
-    /// Moves some replicas to brokers that have too few, if `auto.balance` is on.
+    /// Gives internal topics the replicas that they lack, and evens out the brokers if `auto.balance` is on.
     fn balance_replicas(&self, now: Duration) {
-        let (step, cancelled) = {
+        let (cancelled, step) = {
             let state = &mut *self.state.borrow_mut();
-            match self.node.settings(&state.cluster).value(AUTO_BALANCE_KEY) == "true" {
-                true => (state.tick_balancer(now), Vec::new()),
-                false => (None, state.end_balancer()),
-            }
+            let evens_brokers = self.node.settings(&state.cluster).value(AUTO_BALANCE_KEY) == "true";
+            let goals = BalanceGoals { internal: InternalReplicas::from(self.node.conf()), evens_brokers };
+            (state.end_other_balancer(goals), state.tick_balancer(now, goals))
         };
         let missing = self.state.borrow().controller.balancer.as_ref().map_or(0, Balancer::missing);
         self.node_metrics.cluster_replicas_to_move.set(missing);
-        logging::write(&self.node, step.as_ref().map(logging::balance_step));
-        let moves = step.map_or(cancelled, |step| step.moves);
-        if !moves.is_empty() {
-            let command = Command::Reassign { moves, factor_may_change: false };
+        if !cancelled.is_empty() {
+            let command = Command::Reassign { moves: cancelled, factor_may_change: false };
             self.queue_proposal(Proposer::Controller, vec![command]);
+        }
+        if let Some(step) = step {
+            logging::write(&self.node, [logging::balance_step(&step)]);
+            self.queue_proposal(Proposer::Controller, step.commands());
         }
     }
 
@@ -524,19 +525,19 @@ impl State {
         (sessions.tick(now, &self.cluster), sessions.take_suspects(now))
     }
 
-    /// Stops the automatic replica balancer. Returns its reassignments that have to be cancelled.
-    fn end_balancer(&mut self) -> Vec<Reassignment> {
-        let balancer = self.controller.balancer.take();
+    /// Stops a balancer that has other goals. Returns its reassignments that have to be cancelled.
+    fn end_other_balancer(&mut self, goals: BalanceGoals) -> Vec<Reassignment> {
+        let balancer = self.controller.balancer.take_if(|it| it.goals() != goals);
         balancer.map(|balancer| balancer.cancel(&self.cluster)).unwrap_or_default()
     }
 
     /// Returns the replicas to move now. Waiting commands go first, because they may be an operator's reassignments.
-    fn tick_balancer(&mut self, now: Duration) -> Option<BalanceStep> {
+    fn tick_balancer(&mut self, now: Duration, goals: BalanceGoals) -> Option<BalanceStep> {
         let controller = &mut self.controller;
         controller.sessions.as_ref()?;
         let is_busy =
             controller.has_pending() || !controller.proposals.is_empty() || !controller.delayed.is_empty();
-        let balancer = controller.balancer.get_or_insert_default();
+        let balancer = controller.balancer.get_or_insert_with(|| Balancer::new(goals));
         if is_busy { None } else { balancer.tick(now, &self.cluster) }
     }
 }
