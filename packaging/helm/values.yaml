@@ -11,8 +11,16 @@ image:
 
 # The node ID of a broker is the number of its pod, from 0 on. Drain a broker before you lower this value.
 brokers: 3
-# The first brokers are also the voters of the metadata quorum. Never change this value after the installation.
+# The voters of the metadata quorum: the first brokers, unless nMinusOne is enabled. Never change this value after the
+# installation.
 coordinators: 3
+# Lets any two of three brokers be down. The coordinators get pods and machines of their own, and one in-sync replica is
+# enough for a write. Choose this at the installation.
+nMinusOne:
+  enabled: false
+  # The setting memory.bytes of a coordinator, and the size of its volume.
+  memoryMiB: 256
+  storageSize: 10Gi
 # 22 characters: openssl rand 16 | basenc --base64url | tr -d =
 # Empty: derived from the namespace and the name of the release. The volumes belong to one ID.
 clusterId: ""

@@ -1,6 +1,51 @@
+{{/* Not empty if the coordinators have pods of their own. `--reuse-values` may lack nMinusOne. */}}
+{{- define "ringlog.isNMinusOne" -}}
+{{ if (.Values.nMinusOne).enabled }}true{{ end }}
+{{- end }}
+
+{{/*
+Takes the root and the name of a template. Renders that for the brokers, and for coordinators with pods of their own. Their
+root has the field isCoordinator, and values that describe them in place of the brokers.
+*/}}
+{{- define "ringlog.eachRole" -}}
+{{- $root := first . }}
+{{- include (last .) $root }}
+{{- if include "ringlog.isNMinusOne" $root }}
+{{- $values := deepCopy $root.Values }}
+{{- $own := $values.nMinusOne }}
+{{- $_ := set $values "resources" (dict "shards" 1 "memoryMiB" $own.memoryMiB "replicas" 0 "extraMiB" 0 "cpuRequest" "250m") }}
+{{- $_ := set $values.storage "volumes" 1 }}
+{{- $_ := set $values.storage "size" $own.storageSize }}
+{{- /* A coordinator has no clients, and so no logins. */}}
+{{- $_ := set $values.outside "type" "" }}
+{{- $_ := set $values.monitoring "loginSecret" "" }}
+---
+{{- include (last .) (dict "Values" $values "Release" $root.Release "Chart" $root.Chart "isCoordinator" true) }}
+{{- end }}
+{{- end }}
+
+{{/* The number of the first pod of a role, which is its node ID. */}}
+{{- define "ringlog.firstId" -}}
+{{ if .isCoordinator }}1000{{ else }}0{{ end }}
+{{- end }}
+
+{{/* The number of pods of a role. */}}
+{{- define "ringlog.count" -}}
+{{ if .isCoordinator }}{{ int .Values.coordinators }}{{ else }}{{ int .Values.brokers }}{{ end }}
+{{- end }}
+
 {{/* The name of a StatefulSet may have 52 characters, and other names are derived from this one. */}}
 {{- define "ringlog.name" -}}
-{{- ternary .Release.Name (printf "%s-ringlog" .Release.Name) (contains "ringlog" .Release.Name) | trunc 50 | trimSuffix "-" -}}
+{{- $name := ternary .Release.Name (printf "%s-ringlog" .Release.Name) (contains "ringlog" .Release.Name) -}}
+{{- if .isCoordinator -}}
+{{ $name | trunc 40 | trimSuffix "-" }}-coordinator
+{{- else -}}
+{{ $name | trunc 50 | trimSuffix "-" }}
+{{- end -}}
+{{- end }}
+
+{{- define "ringlog.brokersName" -}}
+{{ include "ringlog.name" (dict "Release" .Release) }}
 {{- end }}
 
 {{/* The name of the Service in DNS. The name of a broker is that of its pod, followed by this one. */}}
@@ -9,8 +54,20 @@
 {{- end }}
 
 {{- define "ringlog.selector" -}}
-app.kubernetes.io/name: ringlog
+app.kubernetes.io/name: ringlog{{ if .isCoordinator }}-coordinator{{ end }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* A label selector for the brokers and the coordinators. */}}
+{{- define "ringlog.allNodes" -}}
+{{- if include "ringlog.isNMinusOne" . -}}
+matchLabels:
+  app.kubernetes.io/instance: {{ .Release.Name | quote }}
+matchExpressions:
+  - {key: app.kubernetes.io/name, operator: In, values: [ringlog, ringlog-coordinator]}
+{{- else -}}
+matchLabels: {{- include "ringlog.selector" . | nindent 2 }}
+{{- end }}
 {{- end }}
 
 {{- define "ringlog.labels" -}}
@@ -52,7 +109,7 @@ $(POD).{{ .domain }}:9094
 {{/* The context of the commands in a pod (docs/guide/commands.md). Each pod replaces the address by its own. */}}
 {{- define "ringlog.contexts" -}}
 [contexts.pod]
-bootstrap = [{{ include "ringlog.host" . | quote }}]
+bootstrap = [{{ include "ringlog.host" (omit . "isCoordinator") | quote }}]
 admin = "/var/lib/ringlog/admin.sock"
 
 [contexts.pod.settings]
@@ -116,11 +173,13 @@ resources:
 
 {{/* The configuration of all brokers. From three brokers on it doesn't depend on their number, so adding one restarts none. */}}
 {{- define "ringlog.config" -}}
-{{- $name := include "ringlog.name" . }}
 {{- $protocol := include "ringlog.protocol" . }}
+{{- $isNMinusOne := include "ringlog.isNMinusOne" . }}
+{{- $voting := dict "Values" .Values "Release" .Release "isCoordinator" $isNMinusOne }}
 {{- $voters := list }}
 {{- range until (int .Values.coordinators) }}
-{{- $voters = append $voters (printf "%d@%s-%d.%s:9093" . $name . (include "ringlog.host" $)) }}
+{{- $id := add (include "ringlog.firstId" $voting) . }}
+{{- $voters = append $voters (printf "%d@%s-%d.%s:9093" $id (include "ringlog.name" $voting) $id (include "ringlog.host" $voting)) }}
 {{- end }}
 {{- $derivedId := printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 16 | b64enc | trimSuffix "==" }}
 {{- $own := dict
@@ -135,6 +194,9 @@ resources:
   "shards" (int .Values.resources.shards)
   "memory.bytes" (mul .Values.resources.memoryMiB 1048576)
 }}
+{{- if $isNMinusOne }}
+{{- $_ := set $own "process.roles" (ternary "broker" "coordinator" (empty .isCoordinator)) }}
+{{- end }}
 {{- if .Values.outside.type }}
 {{- $_ := set $own "listeners" "INSIDE://:9092,OUTSIDE://:9094" }}
 {{- $_ := set $own "listener.security.protocol.map" (printf "INSIDE:%s,OUTSIDE:%s" $protocol $protocol) }}
@@ -160,7 +222,7 @@ resources:
 {{- end }}
 {{- end }}
 {{- $replicas := min 3 .Values.brokers }}
-{{- $inSync := max 1 (sub $replicas 1) }}
+{{- $inSync := ternary (max 1 (sub $replicas 1)) 1 (empty $isNMinusOne) }}
 {{- $defaults := dict
   "default.replication.factor" $replicas
   "offsets.topic.replication.factor" $replicas
@@ -169,17 +231,25 @@ resources:
   "transaction.state.log.min.isr" $inSync
 }}
 {{- if .Values.tls.peers }}
-{{- $_ := set $defaults "peer.ssl.allowed.names" (printf "*.%s" (include "ringlog.host" .)) }}
+{{- $hosts := list (include "ringlog.host" (omit . "isCoordinator")) (include "ringlog.host" $voting) | uniq }}
+{{- $_ := set $defaults "peer.ssl.allowed.names" (printf "*.%s" (join ",*." $hosts)) }}
 {{- end }}
 {{- range $key, $value := mergeOverwrite $defaults .Values.config $own }}
+{{- /* A coordinator has no listeners, and would refuse their settings. */}}
+{{- if not (and $.isCoordinator (hasPrefix "listener" $key)) }}
 {{ quote $key }} = {{ toJson $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 
 {{/* The rules that values.schema.json can't express with a helpful message. */}}
 {{- define "ringlog.check" -}}
 {{- with .Values }}
-{{- if gt (int .coordinators) (int .brokers) }}
+{{- if include "ringlog.isNMinusOne" $ }}
+{{- if lt (int .coordinators) 3 }}
+{{- fail "nMinusOne needs at least three coordinators" }}
+{{- end }}
+{{- else if gt (int .coordinators) (int .brokers) }}
 {{- fail "there are fewer brokers than coordinators; for a new cluster of one or two brokers, set coordinators to 1" }}
 {{- end }}
 {{- if and .tls.peers (not .tls.secret) }}
@@ -216,6 +286,9 @@ the checksum of the new pod. Tools that only render the chart find no objects, a
 {{- $name := include "ringlog.name" $root }}
 {{- $namespace := $root.Release.Namespace }}
 {{- with lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- if ne (dig "metadata" "annotations" "ringlog/n-minus-one" "" .) (include "ringlog.isNMinusOne" $root) }}
+{{- fail "nMinusOne.enabled can't change after the installation, because other pods would be the voters" }}
+{{- end }}
 {{- /* Kubernetes rewrites a size such as 1024Gi, so the annotation keeps it as it was given. */}}
 {{- $size := dig "metadata" "annotations" "ringlog/storage-size" $root.Values.storage.size . }}
 {{- if ne $size $root.Values.storage.size }}
@@ -228,8 +301,8 @@ the checksum of the new pod. Tools that only render the chart find no objects, a
 {{- if and (ne (dig "metadata" "annotations" "checksum/pod" "" .) (last $)) (not $root.Values.restarts.despiteUnready) }}
 {{- /* Kubernetes replaces pods from the last to the first. It waits for an unready one only after replacing it. */}}
 {{- $unready := list }}
-{{- range $number := until (int (min .spec.replicas $root.Values.brokers)) }}
-{{- $pod := printf "%s-%d" $name $number }}
+{{- range $number := until (int (min .spec.replicas (include "ringlog.count" $root))) }}
+{{- $pod := printf "%s-%d" $name (add (include "ringlog.firstId" $root) $number) }}
 {{- $isReady := false }}
 {{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
 {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}

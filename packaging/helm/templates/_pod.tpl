@@ -1,4 +1,4 @@
-{{/* The pod of a broker. */}}
+{{/* The pod of a broker, or of a coordinator. */}}
 {{- define "ringlog.pod" -}}
 {{- $name := include "ringlog.name" . }}
 {{- $host := include "ringlog.host" . }}
@@ -49,15 +49,13 @@ spec:
       {{- if eq .Values.antiAffinity "required" }}
       requiredDuringSchedulingIgnoredDuringExecution:
         - topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {{- include "ringlog.selector" . | nindent 14 }}
+          labelSelector: {{- include "ringlog.allNodes" . | nindent 12 }}
       {{- else }}
       preferredDuringSchedulingIgnoredDuringExecution:
         - weight: 100
           podAffinityTerm:
             topologyKey: kubernetes.io/hostname
-            labelSelector:
-              matchLabels: {{- include "ringlog.selector" . | nindent 16 }}
+            labelSelector: {{- include "ringlog.allNodes" . | nindent 14 }}
       {{- end }}
   securityContext:
     runAsNonRoot: true
@@ -72,7 +70,7 @@ spec:
       {{- else }}
       type: RuntimeDefault
       {{- end }}
-  {{- if and .Values.sasl.secret .Values.sasl.users }}
+  {{- if and .Values.sasl.secret .Values.sasl.users (not .isCoordinator) }}
   # Each leaves a user in the data directory, from which the starting broker takes it.
   initContainers:
     {{- range $number, $user := .Values.sasl.users }}
@@ -100,8 +98,10 @@ spec:
           valueFrom: {fieldRef: {fieldPath: status.hostIP}}
         - name: RINGLOG_PEER_ADVERTISED
           value: "$(POD).{{ $host }}:9093"
+        {{- if not .isCoordinator }}
         - name: RINGLOG_ADVERTISED_LISTENERS
           value: "INSIDE://$(POD).{{ $host }}:9092{{ if .Values.outside.type }},OUTSIDE://{{ include "ringlog.outsideAddress" . }}{{ end }}"
+        {{- end }}
         {{- if ne .Values.zones "ignored" }}
         # Kubernetes copies this label from the machine (KEP-4742). Without the label, the broker has no rack.
         - name: RINGLOG_BROKER_RACK
@@ -118,7 +118,9 @@ spec:
         # For the commands. They look for ringlog/contexts.toml in this folder.
         - {name: XDG_CONFIG_HOME, value: /etc/ringlog/commands}
         - {name: RINGLOG_CONTEXT, value: pod}
+        {{- if not .isCoordinator }}
         - {name: RINGLOG_BOOTSTRAP, value: "$(POD).{{ $host }},{{ $host }}"}
+        {{- end }}
         {{- with .Values.remoteStorage.url }}
         - {name: RINGLOG_REMOTE_STORAGE_URL, value: {{ quote . }}}
         {{- end }}
@@ -126,7 +128,9 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       ports:
+        {{- if not .isCoordinator }}
         - {name: kafka, containerPort: 9092}
+        {{- end }}
         - {name: peers, containerPort: 9093}
         {{- if .Values.outside.type }}
         - {name: outside, containerPort: 9094}
@@ -180,7 +184,7 @@ spec:
       secret: {secretName: {{ quote .Values.sasl.secret }}, defaultMode: 288, items: [{key: {{ quote $user }}, path: password}]}
     {{- end }}
     - name: peer
-      secret: {secretName: {{ .Values.peerSecret | default (printf "%s-peer" $name) | quote }}, defaultMode: 288}
+      secret: {secretName: {{ .Values.peerSecret | default (printf "%s-peer" (include "ringlog.brokersName" .)) | quote }}, defaultMode: 288}
     {{- with .Values.tls.secret }}
     - name: tls
       secret: {secretName: {{ quote . }}, defaultMode: 288}

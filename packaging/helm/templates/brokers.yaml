@@ -1,3 +1,4 @@
+{{- define "ringlog.statefulSet" }}
 {{- $name := include "ringlog.name" . }}
 {{- $pod := include "ringlog.pod" . }}
 {{- $checksum := $pod | fromYaml | toJson | sha256sum }}
@@ -11,9 +12,15 @@ metadata:
   annotations:
     checksum/pod: {{ quote $checksum }}
     ringlog/storage-size: {{ quote .Values.storage.size }}
+    {{- with include "ringlog.isNMinusOne" . }}
+    ringlog/n-minus-one: {{ quote . }}
+    {{- end }}
 spec:
   serviceName: {{ $name }}
-  replicas: {{ int .Values.brokers }}
+  replicas: {{ include "ringlog.count" . }}
+  {{- if .isCoordinator }}
+  ordinals: {start: {{ include "ringlog.firstId" . }}}
+  {{- end }}
   # A broker waits for a majority of the others, so they have to start together. Updates replace one after the other.
   podManagementPolicy: Parallel
   selector:
@@ -38,3 +45,5 @@ spec:
   selector:
     matchLabels: {{- include "ringlog.selector" . | nindent 6 }}
 {{- end }}
+{{- end }}
+{{- include "ringlog.eachRole" (list . "ringlog.statefulSet") }}

@@ -1,9 +1,9 @@
 {{- include "ringlog.check" . }}
-{{- $name := include "ringlog.name" . }}
+{{- define "ringlog.configMap" }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}
+  name: {{ include "ringlog.name" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "ringlog.labels" . | nindent 4 }}
 data:
@@ -11,7 +11,10 @@ data:
     {{- include "ringlog.config" . | trim | nindent 4 }}
   contexts.toml: |
     {{- include "ringlog.contexts" . | nindent 4 }}
+{{- end }}
+{{- include "ringlog.eachRole" (list . "ringlog.configMap") }}
 {{- if not .Values.peerSecret }}
+{{- $name := include "ringlog.name" . }}
 {{- $existing := lookup "v1" "Secret" .Release.Namespace (printf "%s-peer" $name) }}
 ---
 apiVersion: v1

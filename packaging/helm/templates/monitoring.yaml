@@ -1,17 +1,18 @@
-{{- $name := include "ringlog.name" . }}
-{{- $labels := merge (deepCopy .Values.monitoring.labels) (include "ringlog.labels" . | fromYaml) }}
-{{- if .Values.monitoring.serviceMonitor }}
+{{- define "ringlog.monitoringLabels" }}
+{{- merge (deepCopy .Values.monitoring.labels) (include "ringlog.labels" . | fromYaml) | toYaml }}
+{{- end }}
+{{- define "ringlog.serviceMonitor" }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ $name }}
+  name: {{ include "ringlog.name" . }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- toYaml $labels | nindent 4 }}
+  labels: {{- include "ringlog.monitoringLabels" . | nindent 4 }}
 spec:
   selector:
     matchLabels:
       {{- include "ringlog.selector" . | nindent 6 }}
-      app.kubernetes.io/component: brokers
+      app.kubernetes.io/component: {{ if .isCoordinator }}coordinators{{ else }}brokers{{ end }}
   endpoints:
     - port: admin
       path: /metrics
@@ -19,7 +20,7 @@ spec:
       # The alerts rely on these labels. The address of a pod would change with each restart.
       relabelings:
         - {action: replace, targetLabel: job, replacement: ringlog}
-        - {action: replace, targetLabel: cluster, replacement: {{ printf "%s/%s" .Release.Namespace $name | quote }}}
+        - {action: replace, targetLabel: cluster, replacement: {{ printf "%s/%s" .Release.Namespace (include "ringlog.brokersName" .) | quote }}}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
       {{- with .Values.monitoring.loginSecret }}
       scheme: https
@@ -32,13 +33,16 @@ spec:
         password: {name: {{ quote . }}, key: password}
       {{- end }}
 {{- end }}
+{{- if .Values.monitoring.serviceMonitor }}
+{{- include "ringlog.eachRole" (list . "ringlog.serviceMonitor") }}
+{{- end }}
 {{- if .Values.monitoring.alerts }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $name }}
+  name: {{ include "ringlog.name" . }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- toYaml $labels | nindent 4 }}
+  labels: {{- include "ringlog.monitoringLabels" . | nindent 4 }}
 spec: {{- .Files.Get "files/alerts.yml" | nindent 2 }}
 {{- end }}

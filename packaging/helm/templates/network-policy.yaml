@@ -6,14 +6,12 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "ringlog.labels" . | nindent 4 }}
 spec:
-  podSelector:
-    matchLabels: {{- include "ringlog.selector" . | nindent 6 }}
+  podSelector: {{- include "ringlog.allNodes" . | nindent 4 }}
   policyTypes: [Ingress]
   ingress:
     # Commands in a broker's pod use the ports for clients and operators too.
     - from:
-        - podSelector:
-            matchLabels: {{- include "ringlog.selector" . | nindent 14 }}
+        - podSelector: {{- include "ringlog.allNodes" . | nindent 12 }}
       ports: [{port: 9092}, {port: 9093}, {port: 9644}]
     {{- /* A rule with an empty list would let everybody in. */}}
     {{- with .Values.networkPolicy.clients }}

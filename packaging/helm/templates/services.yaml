@@ -1,22 +1,27 @@
-{{- $name := include "ringlog.name" . }}
-# Gives each broker a name. Clients in the Kubernetes cluster begin with the name of this Service.
+{{- define "ringlog.service" }}
+# Gives each pod a name. Clients in the Kubernetes cluster begin with the name of the brokers' Service.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
+  name: {{ include "ringlog.name" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "ringlog.labels" . | nindent 4 }}
-    app.kubernetes.io/component: brokers
+    app.kubernetes.io/component: {{ if .isCoordinator }}coordinators{{ else }}brokers{{ end }}
 spec:
   clusterIP: None
   # The brokers have to find each other before they are ready.
   publishNotReadyAddresses: true
   selector: {{- include "ringlog.selector" . | nindent 4 }}
   ports:
+    {{- if not .isCoordinator }}
     - {name: kafka, port: 9092}
+    {{- end }}
     - {name: peers, port: 9093}
     - {name: admin, port: 9644}
+{{- end }}
+{{- include "ringlog.eachRole" (list . "ringlog.service") }}
+{{- $name := include "ringlog.name" . }}
 {{- with $outside := .Values.outside }}
 {{- /* The number -1 stands for the Service that leads to any broker, for the first connection of a client. */}}
 {{- range $number := untilStep -1 (ternary -1 (int $.Values.brokers) (empty .type)) 1 }}
