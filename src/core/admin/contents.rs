@@ -283,12 +283,34 @@ impl Contents {
         format!("{}, {}", self.records_text(topics, cut), self.sizes_text(topics, cut))
     }
 
+    fn segment_bytes(&self, topic: &String) -> Option<i64> {
+        value_of(self.settings.get(topic)?, SEGMENT_BYTES)?.parse().ok()
+    }
+
+    /// The fewest of the records before a cut that lie in whole segments before it. No request shows where segments end,
+    /// so a full one is taken to reach the cut. `None` if something is unknown, or a topic may be tiered.
+    pub(crate) fn count_in_whole_segments(&self, topics: &[String], cut: Cut<'_>) -> Option<i64> {
+        let count = |place: &Place| {
+            let (offset, start) = (self.resolve(place, cut)?, self.offset(place, EARLIEST)?);
+            let end = self.offset(place, LATEST)?;
+            if offset >= end || offset <= start {
+                return Some(offset.clamp(start, end.max(start)) - start);
+            }
+            if self.may_be_tiered(&place.0) {
+                return None;
+            }
+            let disk = self.on_disk(place)?;
+            let bytes = disk.bytes_before(offset) - self.segment_bytes(&place.0)?;
+            Some(if bytes > 0 { disk.offset_after(bytes) - start } else { 0 })
+        };
+        self.places(topics).map(count).sum()
+    }
+
     /// The size and the `segment.bytes` of each partition. `None` if a size is unknown, or a topic may be tiered.
     pub(crate) fn segmented_sizes(&self, topics: &[String]) -> Option<Vec<(i64, Option<i64>)>> {
-        let segment = |topic: &String| value_of(self.settings.get(topic)?, SEGMENT_BYTES)?.parse().ok();
         let size =
             |place: &Place| self.partitions[place].disk_bytes.filter(|_| !self.may_be_tiered(&place.0));
-        self.places(topics).map(|place| Some((size(place)?, segment(&place.0)))).collect()
+        self.places(topics).map(|place| Some((size(place)?, self.segment_bytes(&place.0)))).collect()
     }
 }
 
@@ -320,6 +342,7 @@ fn bytes_text(parts: impl Iterator<Item = (Option<Extent>, Option<i64>)>) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::retention::Rule;
     use ringlog_wire::generated::describe_topic_storage_response::{StoredPartition, TopicStorage};
 
     /// Offsets 0 to 89 are in the store, and 80 to 99 on the disk. A record has 1 kB, and offset 30 the timestamp 7.
@@ -351,6 +374,25 @@ mod tests {
             assert_eq!(contents.text(&topics, cut), format!("{records} records in 1 partition, {sizes}"));
         }
         assert!(contents.uploaded_text(&topics, Cut::End).starts_with("about 10.0 kB of 20.0 kB"));
+    }
+
+    #[test]
+    fn a_limit_by_age_is_announced_in_whole_segments() {
+        let text = |segment_bytes: &str, cut_ms: i64| {
+            let (mut contents, topics) = tiered();
+            contents.learn(Answer::Storage(Storage { topics: SortedMap::new(), is_stale: false }));
+            let setting = Setting {
+                name: SEGMENT_BYTES.into(),
+                value: Some(segment_bytes.into()),
+                ..Setting::default()
+            };
+            contents.settings.insert("t".to_owned(), vec![setting]);
+            Rule::OlderThan { millis: 1 }.loss(&contents, &topics, cut_ms + 1)
+        };
+        assert!(text("1000000", 7).contains("now 30 records in 1 partition"));
+        assert!(text("1000000", 7).contains("; possibly none of them goes yet, because a segment stays"));
+        assert!(text("2000", 7).contains("; about 20 of them or more go at once"), "{}", text("2000", 7));
+        assert!(text("1000000", 9).ends_with("100 records in 1 partition, 20.0 kB per replica on the disks"));
     }
 
     #[test]

@@ -118,10 +118,17 @@ impl Rule {
             )
         };
         match self {
-            Rule::OlderThan { millis } => format!(
-                "records older than {}, which are now {amount}; a segment stays until its newest record is that old",
-                millis_text(millis)
-            ),
+            Rule::OlderThan { millis } => {
+                let why = "a segment stays until its newest record is that old";
+                let all: Option<i64> = contents.counts(topics, cut).into_iter().sum();
+                let when = match contents.count_in_whole_segments(topics, cut) {
+                    None => format!("; {why}"),
+                    least if least == all => String::new(),
+                    Some(0) => format!("; possibly none of them goes yet, because {why}"),
+                    Some(least) => format!("; about {least} of them or more go at once, and {why}"),
+                };
+                format!("records older than {}, which are now {amount}{when}", millis_text(millis))
+            }
             Rule::LargerThan { bytes } => format!(
                 "the oldest records beyond {} in each partition, which are now {}",
                 size_text(bytes),
