@@ -128,6 +128,12 @@ fn the_console_shows_and_changes_a_broker() {
     assert_eq!(console.change_after_preview("produce", record, "messages?topic=orders")["offset"], 1);
     assert_eq!(console.keys("from=oldest&value=unpaid"), ["y"]);
 
+    let headers = json!([{ "name": "shop", "value": "a=b" }, { "name": "till", "value": "1" }]);
+    console.change("produce", &json!({ "topic": "orders", "partition": 1, "key": "yy", "headers": headers }));
+    assert_eq!(console.keys("from=time&at=0&key=y&whole_key=true"), ["y"]);
+    assert_eq!(console.keys("key=y&header=shop%3Da%3Db&header=till%3D1"), ["yy"]);
+    assert_eq!(console.keys("header=shop%3Da%3Db&header=till%3D2").len(), 0);
+
     let settings =
         json!({ "topic": "orders", "settings": { "retention.ms": null, "max.message.bytes": "2000000" } });
     let changed = console.change_after_preview("topic-settings", settings, "topic?name=orders");
@@ -140,7 +146,7 @@ fn the_console_shows_and_changes_a_broker() {
     assert_eq!([is_set("retention.ms"), is_set("max.message.bytes")], [Some(false), Some(true)]);
 
     let deleted = console.change_after_preview("delete-topic", json!({ "topic": "orders" }), "topics");
-    assert!(deleted["steps"].to_string().contains("5 at most"), "{deleted}");
+    assert!(deleted["steps"].to_string().contains("6 at most"), "{deleted}");
     assert!(!console.get("topics").to_string().contains("orders"));
     console.broker.stop();
 }

@@ -10,7 +10,7 @@
 //! | `format` | formats records as text |
 //! | `json_output` | formats records as JSON |
 //! | `merge` | merges the records of several partitions by timestamp |
-//! | `search` | finds records whose key or value contains a string |
+//! | `search` | finds records whose key or value contains a string, or that have an exact key and headers |
 //! | `table` | aligns the columns of a text table |
 
 mod batcher;

@@ -27,6 +27,12 @@ pub struct ExactFilter {
 }
 
 impl ExactFilter {
+    /// Whether every record matches.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.key.is_none() && self.headers.is_empty()
+    }
+
     #[must_use]
     pub fn matches(&self, record: &RecordView<'_>) -> bool {
         let has_header = |(name, value): &(String, String)| {
@@ -40,25 +46,33 @@ impl ExactFilter {
 pub struct RecordSearch<'a> {
     key: Option<Finder<'a>>,
     value: Option<Finder<'a>>,
+    exact: Option<&'a ExactFilter>,
     offsets: Range<Offset>,
     /// At most this many bytes of a record are decompressed into memory.
     record_bytes_max: usize,
 }
 
 impl<'a> RecordSearch<'a> {
-    /// Prepares a search of these offsets. A `key` or `value` of `None` matches anything.
+    /// Prepares a search of these offsets. A filter that is `None` matches anything.
     #[must_use]
     pub fn new(
         key: Option<&'a str>,
         value: Option<&'a str>,
+        exact: Option<&'a ExactFilter>,
         offsets: Range<Offset>,
         record_bytes_max: usize,
     ) -> Self {
-        RecordSearch { key: key.map(Finder::new), value: value.map(Finder::new), offsets, record_bytes_max }
+        RecordSearch {
+            key: key.map(Finder::new),
+            value: value.map(Finder::new),
+            exact,
+            offsets,
+            record_bytes_max,
+        }
     }
 
-    /// Calls `each` for every matching record of a batch. `with_others` includes the rest, which may match once they are
-    /// decoded. Returns the number of bytes scanned, and whether the batch was readable.
+    /// Calls `each` for every matching record of a batch. `with_others` includes those that only lack a text, which they
+    /// may have once they are decoded. Returns the number of bytes scanned, and whether the batch was readable.
     pub fn visit(
         &self,
         batch: &[u8],
@@ -72,7 +86,7 @@ impl<'a> RecordSearch<'a> {
         let visited = visit_record_starts(batch, self.record_bytes_max, |record| {
             let Cut { key_bytes, value_bytes } = sizes(&record);
             effort += RECORD_COST_BYTES + key_bytes + value_bytes;
-            if self.offsets.contains(&record.offset) {
+            if self.offsets.contains(&record.offset) && self.exact.is_none_or(|it| it.matches(&record)) {
                 let found = [has(&self.key, record.key), has(&self.value, record.value)];
                 if with_others || found == [true; 2] {
                     each(&record, found);

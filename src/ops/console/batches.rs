@@ -3,7 +3,7 @@
 use super::formats::decode_internal;
 use super::schemas::{self, Pending};
 use ringlog_admin::AbortedTransactions;
-use ringlog_lines::{RecordSearch, record_json, sizes};
+use ringlog_lines::{ExactFilter, RecordSearch, record_json, sizes};
 use ringlog_schemas::{RecordDecoder, RecordPart};
 use ringlog_wire::batch::{Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, window_bytes};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
@@ -107,6 +107,8 @@ pub(crate) struct Decoded {
     pub(crate) has_undecoded: bool,
     /// The offset range of the batches that were decoded. `None` if the response had no complete batch.
     pub(crate) fetched: Option<Range<i64>>,
+    /// The time at which the unread records begin: that of the record that was left out, or else of the nearest batch.
+    pub(crate) edge_ms: Option<i64>,
 }
 
 impl Decoded {
@@ -120,7 +122,9 @@ impl Decoded {
         let is_full = self.bytes > ANSWER_BYTES_MAX || self.messages.len() >= wanted.limit;
         let is_late = matches!(wanted.timestamp_max, Some(max) if timestamp > max);
         if !wanted.newest && (is_full || is_late || self.left_out.is_some()) {
-            self.left_out.get_or_insert(offset);
+            if self.left_out.is_none() {
+                (self.left_out, self.edge_ms) = (Some(offset), Some(timestamp));
+            }
             return;
         }
         let message = message();
@@ -132,7 +136,7 @@ impl Decoded {
             && let Some(oldest) = self.messages.pop_front()
         {
             self.bytes -= oldest.bytes;
-            self.left_out = Some(oldest.offset);
+            (self.left_out, self.edge_ms) = (Some(oldest.offset), Some(oldest.timestamp));
         }
     }
 }
@@ -148,8 +152,8 @@ pub(crate) struct Wanted<'a> {
     pub(crate) to: i64,
     /// If set, only records whose key contains this text are wanted.
     pub(crate) key: Option<&'a str>,
-    /// The key must be exactly that text.
-    pub(crate) is_whole_key: bool,
+    /// If set, only records with exactly this key and these headers are wanted.
+    pub(crate) exact: Option<&'a ExactFilter>,
     /// If set, only records whose value contains this text are wanted.
     pub(crate) value: Option<&'a str>,
     /// Maximum number of messages, taken from either the end or the start of the range.
@@ -165,7 +169,12 @@ pub(crate) struct Wanted<'a> {
 
 impl Wanted<'_> {
     pub(crate) fn is_search(&self) -> bool {
-        self.key.is_some() || self.value.is_some()
+        self.key.is_some() || self.value.is_some() || self.exact.is_some()
+    }
+
+    /// Turns a timestamp into a number that grows in the direction of reading, or such a number back.
+    pub(crate) fn rank(&self, timestamp: i64) -> i64 {
+        if self.newest { !timestamp } else { timestamp }
     }
 
     /// A key or value that doesn't match as raw bytes may still match after it is decoded with its schema.
@@ -201,7 +210,8 @@ pub(crate) fn decode(
 ) -> Decoded {
     let mut decoded = Decoded::default();
     let mut aborted = AbortedTransactions::of_response(aborted);
-    let search = RecordSearch::new(wanted.key, wanted.value, wanted.from..wanted.to, RECORD_BYTES_MAX);
+    let search =
+        RecordSearch::new(wanted.key, wanted.value, wanted.exact, wanted.from..wanted.to, RECORD_BYTES_MAX);
     for (position, meta) in iter_batches(records) {
         if decoded.scanned_bytes > wanted.scanned_bytes_max || !wanted.newest && decoded.left_out.is_some() {
             break;
@@ -222,10 +232,10 @@ pub(crate) fn decode(
             }
             continue;
         }
+        if !wanted.newest || decoded.edge_ms.is_none() {
+            decoded.edge_ms = Some(meta.max_timestamp);
+        }
         let (effort, visited) = search.visit(batch, decoder.is_some(), &mut |record, found| {
-            if wanted.is_whole_key && wanted.key.is_some_and(|key| record.key != Some(key.as_bytes())) {
-                return;
-            }
             if wanted.is_export && is_aborted
                 || decoder.as_mut().is_some_and(|it| !wanted.includes(record, found, it, &mut decoded))
             {
@@ -362,7 +372,7 @@ mod tests {
         from: 0,
         to: i64::MAX,
         key: None,
-        is_whole_key: false,
+        exact: None,
         value: None,
         limit: 100_000,
         newest: false,
@@ -384,10 +394,15 @@ mod tests {
     }
 
     #[test]
-    fn compressed_batches_are_filtered_by_key_and_offset() {
+    fn compressed_batches_are_filtered_by_key_header_and_offset() {
         let mut batch = BatchBuilder::new(Codec::Zstd, 1000);
-        for key in ["apple", "pear", "pineapple"] {
-            batch = batch.record(1000, Some(key.as_bytes()), Some(b"{}"));
+        for (key, shop) in [("apple", "1"), ("pear", "1"), ("pineapple", "10")] {
+            batch = batch.record_with_headers(
+                1000,
+                Some(key.as_bytes()),
+                Some(b"{}"),
+                &[(b"shop", shop.as_bytes())],
+            );
         }
         let bytes = batch.build_at(10, LeaderEpoch(0));
         let offsets = |wanted: Wanted<'_>| {
@@ -397,7 +412,11 @@ mod tests {
         };
         assert_eq!(offsets(WANTED), [10, 11, 12]);
         assert_eq!(offsets(Wanted { key: Some("apple"), ..WANTED }), [10, 12]);
-        assert_eq!(offsets(Wanted { key: Some("apple"), is_whole_key: true, ..WANTED }), [10]);
+        let apple = ExactFilter { key: Some("apple".to_owned()), headers: Vec::new() };
+        assert_eq!(offsets(Wanted { exact: Some(&apple), ..WANTED }), [10]);
+        let shop = ExactFilter { key: None, headers: vec![("shop".to_owned(), "1".to_owned())] };
+        assert_eq!(offsets(Wanted { exact: Some(&shop), ..WANTED }), [10, 11]);
+        assert_eq!(offsets(Wanted { key: Some("apple"), exact: Some(&shop), ..WANTED }), [10]);
         assert_eq!(offsets(Wanted { key: Some("pine"), value: Some("}"), ..WANTED }), [12]);
         assert_eq!(offsets(Wanted { value: Some("apple"), ..WANTED }), [0; 0]);
         assert_eq!(offsets(Wanted { from: 11, to: 12, ..WANTED }), [11]);

@@ -1,5 +1,8 @@
 //! Reads and searches the records of a topic: either the newest records, or the records from an offset or a time on.
 //! A request reads a limited amount, and its answer has a cursor with which the next request continues.
+//!
+//! The partitions are merged by time. The one that is furthest behind is read first, and a message is shown only when
+//! all partitions have been read up to its time.
 
 use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode, decoding_bytes};
 use super::calls::{Cluster, Problem};
@@ -7,15 +10,15 @@ use super::query::Query;
 use super::reading::{FETCH_BYTES, Reading, consumer_conf};
 use super::schemas;
 use super::topic::{by_leader, find, known_offsets};
-use super::unread::{Ranges, Unread, cursor, parse_cursor};
+use super::unread::{Ranges, UNKNOWN_RANK, Unread, cursor, parse_cursor};
 use futures_lite::future::block_on;
 use ringlog_admin::Place;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::Isolation::ReadCommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
-use ringlog_base::SortedMap;
 use ringlog_base::memory::{Pool, WorkMemory, poll_for_memory};
-use ringlog_lines::{RecordPlace, fetched, merged_order};
+use ringlog_base::{Order, SortedMap};
+use ringlog_lines::{ExactFilter, RecordPlace, fetched, merged_order};
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
@@ -65,6 +68,7 @@ struct Led {
 }
 
 /// A request for a topic's messages, and what it has found so far.
+#[derive(Default)]
 struct Search<'a> {
     topic: MetadataResponseTopic,
     wanted: Wanted<'a>,
@@ -80,6 +84,8 @@ struct Search<'a> {
     problem: Option<String>,
     /// How long the user has to wait for a quota. Until then fetches get no records.
     throttle_ms: i32,
+    /// Whether messages were found that a later answer will have.
+    is_withholding: bool,
 }
 
 #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
@@ -89,25 +95,17 @@ pub(crate) fn read(
     pool: &Arc<Pool>,
     registry: Option<&mut SchemaRegistry>,
 ) -> Result<String, Problem> {
-    let wanted = wanted(query)?;
+    let exact = exact_filter(query)?;
+    let wanted = wanted(query, &exact)?;
     let mut topic = find(cluster, wanted.topic)?;
     if let Some(partition) = query.number("partition")? {
         topic.partitions.retain(|other| i64::from(other.partition_index) == partition);
     }
-    let mut search = Search {
-        topic,
-        wanted,
-        decoder: registry.map(SchemaRegistry::decoder),
-        ranges: Ranges::new(),
-        messages: Vec::new(),
-        bytes: 0,
-        scanned_bytes: 0,
-        has_undecoded: false,
-        problem: None,
-        throttle_ms: 0,
-    };
+    let mut search =
+        Search { topic, wanted, decoder: registry.map(SchemaRegistry::decoder), ..Search::default() };
     search.find_ranges(cluster, query)?;
     let (before, begun) = (search.unread(), Instant::now());
+    let first = search.furthest_behind();
     search.decoder.iter_mut().for_each(|decoder| decoder.set_deadline(begun + DECODING_TIME_MAX));
     let led = |(leader, places)| Led { leader, places, width: usize::MAX };
     let mut brokers = Vec::from_iter(by_leader(&search.topic).into_iter().map(led));
@@ -120,12 +118,16 @@ pub(crate) fn read(
         search.read_some(cluster, pool, &mut brokers, scale);
     }
     search.cut();
-    // A problem would end an export, which asks again by itself.
-    let is_stalled = !search.is_done() && search.scanned_bytes == 0 && search.throttle_ms == 0;
-    if is_stalled && search.unread() == before && !search.wanted.is_export {
-        search.problem.get_or_insert_with(|| {
-            "No records have arrived yet. The object store or the disk is slow, or doesn't answer.".to_owned()
-        });
+    // An export asks again by itself. It also merges the answers itself, because reading so much twice would be slow.
+    if !search.wanted.is_export {
+        let is_stalled = search.furthest_behind() == first && search.throttle_ms == 0;
+        if is_stalled && let Some((partition, _)) = first {
+            search.problem.get_or_insert(format!(
+                "No records of partition {partition} have arrived yet. The object store or the disk is slow, or doesn't answer."
+            ));
+        } else {
+            search.withhold();
+        }
     }
     if let Some(mut decoder) = search.decoder.take() {
         decoder.set_deadline(Instant::now() + DECODING_TIME_MAX);
@@ -134,9 +136,21 @@ pub(crate) fn read(
     Ok(search.result(before))
 }
 
-fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
+fn exact_filter(query: &Query) -> Result<ExactFilter, Problem> {
+    let header = |text: &str| match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err(Problem::Request("Write the header as name=value.".to_owned())),
+    };
+    let key = if query.get("whole_key") == Some("true") { query.get("key") } else { None };
+    Ok(ExactFilter {
+        key: key.map(str::to_owned),
+        headers: query.all("header").map(header).collect::<Result<_, _>>()?,
+    })
+}
+
+fn wanted<'a>(query: &'a Query, exact: &'a ExactFilter) -> Result<Wanted<'a>, Problem> {
     let (key, value) = (query.get("key"), query.get("value"));
-    if key.iter().chain(&value).any(|text| text.len() > TEXT_BYTES_MAX) {
+    if key.into_iter().chain(value).chain(query.all("header")).any(|text| text.len() > TEXT_BYTES_MAX) {
         return Err(Problem::Request(format!("A text to search for may have {TEXT_BYTES_MAX} bytes.")));
     }
     let is_export = query.get("export") == Some("true");
@@ -144,11 +158,10 @@ fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
     let limit =
         limit.unwrap_or(MESSAGES_DEFAULT).clamp(1, if is_export { EXPORTED_MAX } else { MESSAGES_MAX });
     let newest = query.get("from").is_none_or(|from| from == "newest");
-    let is_whole_key = query.get("whole_key") == Some("true");
     Ok(Wanted {
         topic: query.required("topic")?,
         key,
-        is_whole_key,
+        exact: (!exact.is_empty()).then_some(exact),
         value,
         limit,
         newest,
@@ -182,13 +195,19 @@ impl Search<'_> {
         self.ranges.values().fold(0, |sum, unread| sum.saturating_add((unread.end - unread.begin).max(0)))
     }
 
-    /// The newest messages may be in any partition, so all partitions are read. Only a search ends with the first
-    /// matches, because the other partitions may have no match at all.
     fn is_done(&self) -> bool {
-        self.wanted.is_search() && self.messages.len() >= self.wanted.limit
-            || self.scanned_bytes > SCANNED_BYTES_MAX
-            || self.throttle_ms > 0
-            || !self.ranges.values().any(is_due)
+        self.scanned_bytes > SCANNED_BYTES_MAX || self.throttle_ms > 0 || !self.ranges.values().any(is_due)
+    }
+
+    /// The partition whose unread records come first.
+    fn furthest_behind(&self) -> Option<(i32, Unread)> {
+        let due = self.ranges.iter().filter(|(_, unread)| is_due(unread));
+        due.map(|(partition, unread)| (*partition, *unread)).min_by_key(|(_, unread)| unread.rank)
+    }
+
+    /// The key by which a partition gets its turn. `None` if this request reads no more of it.
+    fn turn(&self, (_, partition): &Place) -> Option<(i64, i32)> {
+        self.ranges.get(partition).filter(|unread| is_due(unread)).map(|unread| (unread.rank, *partition))
     }
 
     /// Decides where to begin and to end in each partition. Only records before the first open transaction are read,
@@ -228,7 +247,7 @@ impl Search<'_> {
             };
             let begin = begin.max(starts.get(&partition).copied().unwrap_or(0));
             let next = self.chunk().map_or(begin, |chunk| (end - chunk).max(begin));
-            self.ranges.insert(partition, Unread { begin, next, end, is_paused: false });
+            self.ranges.insert(partition, Unread { begin, next, end, rank: UNKNOWN_RANK, is_paused: false });
         }
         Ok(())
     }
@@ -236,20 +255,26 @@ impl Search<'_> {
     /// Fetches once from every broker that leads a partition with unread offsets. One broker is asked at a time, because
     /// each response has a first batch of any size.
     fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>, brokers: &mut [Led], scale: i32) {
+        brokers.order_by_key(|led| led.places.iter().filter_map(|place| self.turn(place)).min());
         for Led { leader, places, width } in brokers {
+            if self.scanned_bytes > SCANNED_BYTES_MAX {
+                break;
+            }
             let share = FETCH_BYTES / i32::try_from(places.len().max(1)).unwrap_or(i32::MAX);
-            let positions = places.iter().filter_map(|place| {
-                let unread = self.ranges.get(&place.1).filter(|unread| is_due(unread))?;
-                (self.scanned_bytes <= SCANNED_BYTES_MAX).then(|| (place.clone(), unread.next))
-            });
-            let positions = SortedMap::from_iter(positions.take(*width));
+            let mut due = Vec::from_iter(places.iter().filter(|place| self.turn(place).is_some()));
+            due.order_by_key(|place| self.turn(place));
+            due.truncate(*width);
+            let positions =
+                SortedMap::from_iter(due.iter().map(|&place| (place.clone(), self.ranges[&place.1].next)));
+            let mut reading = Reading::begin(cluster, Some(*leader));
+            reading.ranks.extend(due.iter().map(|(_, partition)| (*partition, self.ranges[partition].rank)));
             // The page shows a failure at once, beside the messages of the other partitions.
             let conf = consumer_conf(ReadCommitted, scale * share.max(SHARE_BYTES_MIN));
             let bytes_max = scale * conf.bytes_max;
             let mut consumer = Consumer::new(ConsumerConf { bytes_max, failure_max: Duration::ZERO, ..conf });
-            let results = block_on(consumer.poll(&mut Reading::begin(cluster, Some(*leader)), &positions));
-            let answered =
-                results.last().and_then(|(last, _)| positions.keys().position(|place| place == last));
+            let mut results = block_on(consumer.poll(&mut reading, &positions));
+            results.order_by_key(|(place, _)| self.turn(place));
+            let answered = results.last().and_then(|(last, _)| due.iter().position(|place| *place == last));
             *width = answered.map_or(usize::MAX, |last| (2 * (last + 1)).max(WIDTH_MIN));
             self.throttle_ms =
                 self.throttle_ms.max(consumer.throttle().as_millis().try_into().unwrap_or(i32::MAX));
@@ -272,6 +297,9 @@ impl Search<'_> {
                     }
                 }
             }
+        }
+        if self.messages.len() >= self.wanted.limit {
+            self.cut();
         }
     }
 
@@ -299,6 +327,8 @@ impl Search<'_> {
         } else if !unread.go_back(&fetched, from) {
             return;
         }
+        let reached = decoded.messages.iter().map(|message| message.timestamp).chain(decoded.edge_ms);
+        unread.rank = reached.map(|timestamp| wanted.rank(timestamp)).fold(unread.rank, i64::max);
         if let Some(offset) = decoded.left_out {
             unread.pause_at(offset, chunk);
         }
@@ -315,7 +345,7 @@ impl Search<'_> {
 
     /// Sorts the messages and keeps the wanted number. The others become unread again.
     fn cut(&mut self) {
-        let (chunk, limit) = (self.chunk(), self.wanted.limit);
+        let limit = self.wanted.limit;
         self.messages = in_order(std::mem::take(&mut self.messages), self.wanted.newest);
         let mut bytes = 0;
         // The first message is kept whatever its size, or the next request would stop at it too.
@@ -325,16 +355,36 @@ impl Search<'_> {
             has_room
         };
         let kept = self.messages.iter().take(limit).take_while(has_room).count();
-        if kept < self.messages.len() {
-            self.wanted.timestamp_max = self.messages[..kept].iter().map(|it| it.timestamp).max();
+        if kept < limit && kept == self.messages.len() {
+            return;
         }
+        self.put_back(kept);
+        self.wanted.timestamp_max = self.messages.iter().map(|it| it.timestamp).max();
+        // The answer is full, so whatever comes after its last message would be cut.
+        let last = self.messages.iter().map(|it| self.wanted.rank(it.timestamp)).max();
+        self.ranges.values_mut().for_each(|unread| unread.is_paused |= Some(unread.rank) >= last);
+    }
+
+    /// Leaves the messages to a later request before which a partition may still have others. They must be sorted.
+    fn withhold(&mut self) {
+        let Some((_, behind)) = self.furthest_behind() else { return };
+        let settled =
+            self.messages.iter().take_while(|it| self.wanted.rank(it.timestamp) <= behind.rank).count();
+        // With too many partitions for a cursor, there is no later request.
+        self.is_withholding = settled < self.messages.len() && cursor(&self.ranges).is_some();
+        if self.is_withholding {
+            self.put_back(settled);
+        }
+    }
+
+    /// Makes all but the first messages unread again.
+    fn put_back(&mut self, kept: usize) {
+        let chunk = self.chunk();
         for message in self.messages.drain(kept..).rev() {
             self.bytes -= message.bytes;
-            self.ranges.entry(message.partition).and_modify(|unread| unread.pause_at(message.offset, chunk));
-        }
-        // Further records of the last message's partition would be cut.
-        if let Some(last) = self.messages.get(limit - 1) {
-            self.ranges.entry(last.partition).and_modify(|unread| unread.is_paused = true);
+            let Some(unread) = self.ranges.get_mut(&message.partition) else { continue };
+            unread.pause_at(message.offset, chunk);
+            unread.rank = self.wanted.rank(message.timestamp);
         }
     }
 
@@ -342,10 +392,12 @@ impl Search<'_> {
     fn result(mut self, before: i64) -> String {
         self.ranges.retain(|_, unread| !unread.is_empty());
         let (unread, cursor) = (self.unread(), cursor(&self.ranges));
+        let behind = self.ranges.values().map(|it| it.rank).min().filter(|rank| *rank != UNKNOWN_RANK);
         let rest = json!({
             "searched": before - unread, "unread": unread, "cursor": cursor, "problem": self.problem,
             "complete": !self.ranges.values().any(is_due), "throttle_ms": self.throttle_ms,
-            "undecoded": self.has_undecoded,
+            "undecoded": self.has_undecoded, "withheld": self.is_withholding,
+            "reached": behind.map(|rank| self.wanted.rank(rank)),
         });
         let mut answer = Vec::with_capacity(self.bytes);
         answer.extend_from_slice(br#"{"messages":["#);
@@ -378,46 +430,38 @@ mod tests {
 
     const END: i64 = 20;
 
-    /// A fetch that returns one batch of four records. Timestamps jump back and forth, and every third value is `hit`.
-    fn fetched(partition: i32, from: i64) -> bytes::Bytes {
+    /// The timestamp of a partition's offset.
+    type Times = fn(i32, i64) -> i64;
+
+    /// A fetch that returns one batch of four records. Every third value is `hit`.
+    fn fetched(times: Times, partition: i32, from: i64) -> bytes::Bytes {
         let first = from / 4 * 4;
         let batch = (first..first + 4).fold(BatchBuilder::new(Codec::None, 0), |batch, offset| {
             let value: &[u8] = if offset % 3 == 0 { b"hit" } else { b"miss" };
-            batch.record((offset * 7 + i64::from(partition) * 5) % 11, None, Some(value))
+            batch.record(times(partition, offset), None, Some(value))
         });
         batch.build_at(first, LeaderEpoch(0))
     }
 
-    /// Follows the cursors through two partitions, with three fetches in each request. Returns the offsets of each.
-    fn read_all(wanted: Wanted<'_>) -> [Vec<i64>; 2] {
+    /// Follows the cursors through five partitions, with three fetches in each request. Returns the partition and the
+    /// offset of each message.
+    fn read_all(wanted: Wanted<'_>, times: Times) -> Vec<(i32, i64)> {
         let next = if wanted.newest { END - 5 } else { 0 };
-        let mut cursor = Some(format!("0.0.{next}.{END}_1.0.{next}.{END}"));
-        let mut found = [Vec::new(), Vec::new()];
-        for _ in 0..200 {
+        let unread = Unread { begin: 0, next, end: END, rank: UNKNOWN_RANK, is_paused: false };
+        let mut cursor = cursor(&(0..5).map(|partition| (partition, unread)).collect());
+        let mut found = Vec::new();
+        for _ in 0..500 {
             let Some(text) = cursor else { return found };
-            let (topic, ranges) = (MetadataResponseTopic::default(), parse_cursor(&text).unwrap());
-            let mut search = Search {
-                topic,
-                wanted,
-                decoder: None,
-                ranges,
-                messages: Vec::new(),
-                bytes: 0,
-                scanned_bytes: 0,
-                has_undecoded: false,
-                problem: None,
-                throttle_ms: 0,
-            };
-            for partition in [0, 1, 0] {
-                if let Some(unread) = search.ranges.get(&partition) {
-                    search.take(partition, &fetched(partition, unread.next), &[]);
+            let mut search = Search { wanted, ranges: parse_cursor(&text).unwrap(), ..Search::default() };
+            for _ in 0..3 {
+                if let Some((partition, unread)) = search.furthest_behind() {
+                    search.take(partition, &fetched(times, partition, unread.next), &[]);
                 }
             }
             search.cut();
+            search.withhold();
             assert!(search.messages.len() <= wanted.limit);
-            for message in &search.messages {
-                found[usize::try_from(message.partition).unwrap()].push(message.offset);
-            }
+            found.extend(search.messages.iter().map(|message| (message.partition, message.offset)));
             let (count, answer) = (search.messages.len(), search.result(0));
             let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
             assert_eq!(answer["messages"].as_array().unwrap().len(), count);
@@ -426,18 +470,40 @@ mod tests {
         panic!("the cursor doesn't move: {wanted:?}");
     }
 
-    #[test]
-    fn continuing_finds_each_record_once_and_in_order() {
+    /// Each way of reading, with the offsets that it must find in a partition.
+    fn readings() -> Vec<(Wanted<'static>, Vec<i64>)> {
+        let mut all = Vec::new();
         for (newest, value) in [(false, None), (true, None), (false, Some("hit")), (true, Some("hit"))] {
-            let mut expected: Vec<i64> =
-                (0..END).filter(|offset| value.is_none() || offset % 3 == 0).collect();
+            let mut offsets = Vec::from_iter((0..END).filter(|offset| value.is_none() || offset % 3 == 0));
             if newest {
-                expected.reverse();
+                offsets.reverse();
             }
             for (limit, is_export) in [1, 3, 7, 100].into_iter().flat_map(|it| [(it, false), (it, true)]) {
-                let wanted = Wanted { newest, value, limit, is_export, ..Wanted::default() };
-                assert_eq!(read_all(wanted), [expected.clone(), expected.clone()], "{wanted:?}");
+                all.push((Wanted { newest, value, limit, is_export, ..Wanted::default() }, offsets.clone()));
             }
+        }
+        all
+    }
+
+    #[test]
+    fn continuing_finds_each_record_once_and_in_order_whatever_its_time() {
+        for (wanted, expected) in readings() {
+            let found = read_all(wanted, |partition, offset| (offset * 7 + i64::from(partition) * 5) % 11);
+            for partition in 0..5 {
+                let offsets = found.iter().filter(|it| it.0 == partition).map(|it| it.1);
+                assert_eq!(Vec::from_iter(offsets), expected, "{wanted:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_message_comes_before_one_of_a_partition_that_is_read_later() {
+        let times: Times =
+            |partition, offset| offset * (i64::from(partition) * 3 % 5 + 1) + i64::from(partition) * 7;
+        for (wanted, offsets) in readings() {
+            let found = read_all(wanted, times);
+            assert_eq!(found.len(), 5 * offsets.len());
+            assert!(found.is_sorted_by_key(|it| wanted.rank(times(it.0, it.1))), "{wanted:?}: {found:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use ringlog_admin::consumer::{Brokers, ConsumerConf};
 use ringlog_admin::partitions::{self, FoundOffsets, Isolation};
 use ringlog_admin::topology::TopicView;
 use ringlog_admin::{Operation, Place};
-use ringlog_base::SortedMap;
+use ringlog_base::{Order, SortedMap};
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use std::time::{Duration, Instant};
 
@@ -38,13 +38,15 @@ pub(crate) struct Reading<'a> {
     cluster: &'a Cluster<'a>,
     /// The leader of all partitions, if the caller knows it.
     leader: Option<i32>,
+    /// A fetch asks for the partitions in the order of these numbers. Only the first one is sure to get records.
+    pub(crate) ranks: SortedMap<i32, i64>,
     begun: Instant,
 }
 
 impl<'a> Reading<'a> {
     #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
     pub(crate) fn begin(cluster: &'a Cluster<'a>, leader: Option<i32>) -> Self {
-        Reading { cluster, leader, begun: Instant::now() }
+        Reading { cluster, leader, ranks: SortedMap::new(), begun: Instant::now() }
     }
 }
 
@@ -60,7 +62,10 @@ impl Brokers for Reading<'_> {
         Ok(leaders)
     }
 
-    async fn fetch(&mut self, requests: Vec<(i32, FetchRequest)>) -> Vec<Result<FetchResponse, Problem>> {
+    async fn fetch(&mut self, mut requests: Vec<(i32, FetchRequest)>) -> Vec<Result<FetchResponse, Problem>> {
+        for topic in requests.iter_mut().flat_map(|(_, request)| &mut request.topics) {
+            topic.partitions.order_by_key(|it| self.ranks.get(&it.partition).copied());
+        }
         requests.into_iter().map(|(id, request)| self.cluster.run(partitions::fetch(id, request))).collect()
     }
 

@@ -5,7 +5,10 @@ use ringlog_base::SortedMap;
 use std::ops::Range;
 
 /// Maximum length of a cursor. A cursor is a part of a URL, and the head of an HTTP request may have 64 KiB.
-const CURSOR_BYTES_MAX: usize = 48 * 1024;
+const CURSOR_BYTES_MAX: usize = 54 * 1024;
+
+/// The rank of a partition of which nothing is known yet. It comes before all others.
+pub(crate) const UNKNOWN_RANK: i64 = i64::MIN;
 
 /// The offsets of a partition that are still to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +19,8 @@ pub(crate) struct Unread {
     pub(crate) next: i64,
     /// The offset after the last unread record.
     pub(crate) end: i64,
+    /// The time that reading has reached, as `Wanted::rank` gives it. The unread records are taken to come after it.
+    pub(crate) rank: i64,
     /// Whether the current request reads no more of this partition.
     pub(crate) is_paused: bool,
 }
@@ -59,18 +64,30 @@ impl Unread {
 /// The unread range of each partition.
 pub(crate) type Ranges = SortedMap<i32, Unread>;
 
-/// Writes `PARTITION.BEGIN.NEXT.END_PARTITION…`. `None` if nothing is unread, or if there are too many partitions.
+/// Writes `PARTITION.BEGIN.NEXT.END.RANK_PARTITION…`. To be short, it is hexadecimal, and `NEXT` and `END` each count
+/// from the offset before. `None` if nothing is unread, or if there are too many partitions.
 pub(crate) fn cursor(ranges: &Ranges) -> Option<String> {
-    let part = |(partition, it): (_, &Unread)| format!("{partition}.{}.{}.{}", it.begin, it.next, it.end);
+    let part = |(partition, &Unread { begin, next, end, rank, .. }): (_, &Unread)| {
+        let sign = if rank < 0 { "-" } else { "" };
+        let rank = if rank == UNKNOWN_RANK { String::new() } else { format!(".{sign}{:x}", rank.abs()) };
+        format!("{partition:x}.{begin:x}.{:x}.{:x}{rank}", next - begin, end - next)
+    };
     let cursor = ranges.iter().map(part).collect::<Vec<_>>().join("_");
     (1..=CURSOR_BYTES_MAX).contains(&cursor.len()).then_some(cursor)
 }
 
 pub(crate) fn parse_cursor(text: &str) -> Result<Ranges, Problem> {
     let part = |text: &str| {
-        let numbers: Vec<i64> = text.split('.').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [partition, begin, next, end] = numbers[..] else { return None };
-        let unread = Unread { begin, next, end, is_paused: false };
+        let numbers = text.split('.').map(|number| i64::from_str_radix(number, 16).ok());
+        let numbers: Vec<i64> = numbers.chain([Some(UNKNOWN_RANK)]).collect::<Option<_>>()?;
+        let ([partition, begin, skipped, rest, rank] | [partition, begin, skipped, rest, rank, _]) =
+            numbers[..]
+        else {
+            return None;
+        };
+        let next = begin.checked_add(skipped)?;
+        let end = next.checked_add(rest)?;
+        let unread = Unread { begin, next, end, rank, is_paused: false };
         [0, begin, next, end].is_sorted().then_some((i32::try_from(partition).ok()?, unread))
     };
     let ranges: Option<Ranges> = text.split('_').map(part).collect();
@@ -84,7 +101,7 @@ mod tests {
     /// Simulates reading a log backwards. Each batch has 7 records, and each fetch returns `fetch` batches. Returns the
     /// ranges in the order in which they were read.
     fn read_back(end: i64, fetch: i64) -> Vec<Range<i64>> {
-        let mut unread = Unread { begin: 3, next: 3, end, is_paused: false };
+        let mut unread = Unread { begin: 3, next: 3, end, rank: 0, is_paused: false };
         let mut parts = Vec::new();
         for _ in 0..32 {
             if unread.is_empty() {
@@ -121,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_search_fetches_each_large_batch_once() {
-        let mut unread = Unread { begin: 0, next: 90_000, end: 100_000, is_paused: false };
+        let mut unread = Unread { begin: 0, next: 90_000, end: 100_000, rank: 0, is_paused: false };
         let mut fetches = 0;
         while !unread.is_empty() {
             let start = unread.next / 1000 * 1000;
@@ -133,12 +150,25 @@ mod tests {
 
     #[test]
     fn a_cursor_is_read_back_or_refused() {
-        let unread = Unread { begin: 3, next: 5, end: 9, is_paused: false };
-        let ranges = Ranges::from([(0, unread), (7, unread)]);
+        let unread = Unread {
+            begin: 10_000_000,
+            next: 89_990_000,
+            end: 90_000_000,
+            rank: !1_800_000_000_000,
+            is_paused: false,
+        };
+        let ranges = Ranges::from([
+            (0, unread),
+            (7, Unread { rank: 7, ..unread }),
+            (17, Unread { rank: UNKNOWN_RANK, ..unread }),
+        ]);
         assert_eq!(parse_cursor(&cursor(&ranges).unwrap()), Ok(ranges));
-        for wrong in ["x", "0.1.2", "0.1.2.3.4", "0.-1.2.3", "0.3.2.5", "0.1.4.3"] {
+        for wrong in
+            ["x", "0.1.2", "0.1.2.3.4.5", "0.-1.2.3", "0.3.-1.5", "0.1.4.-1", "0.1.7fffffffffffffff.0"]
+        {
             assert!(parse_cursor(wrong).is_err(), "{wrong}");
         }
+        assert!(cursor(&(0..1500).map(|partition| (partition, unread)).collect()).is_some());
         assert_eq!(cursor(&(0..10_000).map(|partition| (partition, unread)).collect()), None);
     }
 }

@@ -12,13 +12,28 @@ function jsonLine(topic, { partition, offset, timestamp, key, value, headers }) 
   return `${JSON.stringify({ topic, partition, offset, timestamp, key, value, headers })}\n`;
 }
 
-// Null is an empty cell, and an empty text is a pair of quotes. Spreadsheets would run some texts as formulas, so
-// these get an apostrophe.
+// What a spreadsheet would run as a formula, or would turn into a number, a date or a truth value.
+const MONTH = "(jan(uary)?|feb(ruary)?|mar(ch)?|apr(il)?|may|june?|july?|aug(ust)?|sep(t|tember)?|oct(ober)?|(nov|dec)(ember)?)";
+const CONVERTED = [
+  /^[=+\-@]/, /^(true|false)$/i, /^[$€£(.]?\d[\d .,:/%)e+-]*([ap]m)?$/i,
+  new RegExp(String.raw`^(\d+[ -]?${MONTH}([ -]?\d+)?|${MONTH}[ -]?\d+)$`, "i"),
+];
+
+// A number that a spreadsheet shows as it is written.
+const isPlainNumber = (text) => /^-?[\d.]{1,11}$/.test(text) && String(Number(text)) === text;
+
+const isBinary = (text) => /[^\P{Cc}\t\n\r]/u.test(text);
+
+const base64 = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
+
+// Null is an empty cell, and an empty text is a pair of quotes. An apostrophe keeps a text from being converted. A text
+// that begins like one of these marks gets it too, so that removing one apostrophe always gives the original.
 function cell(data) {
   if (data === null) return "";
-  const text = data.base64 === undefined ? data : `base64:${data.base64}`;
-  const isFormula = /^\s*[=+\-@]/.test(text) && !/^-?\d+(\.\d+)?$/.test(text);
-  return `"${isFormula ? "'" : ""}${text.replaceAll('"', '""')}"`;
+  if (data.base64 !== undefined || isBinary(data)) return `"base64:${data.base64 ?? base64(data)}"`;
+  const isConverted = CONVERTED.some((pattern) => pattern.test(data.trim())) && !isPlainNumber(data);
+  const needsMark = isConverted || /^('|base64:)/.test(data);
+  return `"${needsMark ? "'" : ""}${data.replaceAll('"', '""')}"`;
 }
 
 function csvLine(topic, { partition, offset, timestamp, key, value, headers }) {
@@ -39,28 +54,38 @@ function save(name, file) {
   setTimeout(() => URL.revokeObjectURL(url), 60_000);
 }
 
-// Reads the lines of the file, the oldest record first. `goesOn` gets the progress, and says whether to go on.
+// Reads the lines of the file, the oldest record first. `goesOn` gets the progress, and says whether to go on. An answer
+// has only some partitions, so reading goes on until no partition can have a record that comes before the last line.
 async function collect(asked, format, most, goesOn) {
-  const lines = [];
-  let [size, searched, answer] = [0, 0, null];
+  const direction = asked.from === "newest" ? -1 : 1;
+  // Each partition stays in the order of its offsets, whatever its timestamps are.
+  const [entries, ranks] = [[], new Map()];
+  let [size, searched, dropped, answer] = [0, 0, 0, null];
+  const isComplete = () => answer.unread === 0 || (entries.length >= most || dropped > 0) && answer.reached !== null &&
+    entries.at(-1).rank <= direction * answer.reached;
   do {
+    if (answer && !answer.cursor) throw new Error("The topic has too many partitions to export at once. Choose one.");
     // While the user is over a quota, the brokers return no records.
     if (answer?.throttle_ms > 0) await new Promise((resolve) => setTimeout(resolve, answer.throttle_ms));
-    const cursor = answer?.cursor ?? "";
-    answer = await get("messages", { ...asked, export: true, limit: most - lines.length, cursor });
+    answer = await get("messages", { ...asked, export: true, limit: most, cursor: answer?.cursor ?? "" });
     if (answer.problem) throw new Error(answer.problem);
+    const lastRank = dropped > 0 ? entries.at(-1).rank : Infinity;
     for (const message of answer.messages) {
-      const { problem, partition, offset } = message;
-      if (problem) throw new Error(`Partition ${partition}, offset ${offset}: ${problem}`);
-      lines.push(format.line(asked.topic, message));
-      size += lines.at(-1).length;
+      const rank = Math.max(direction * message.timestamp, ranks.get(message.partition) ?? -Infinity);
+      ranks.set(message.partition, rank);
+      if (rank >= lastRank) continue;
+      const line = message.problem ? "" : format.line(asked.topic, message);
+      entries.push({ rank, line, failed: message.problem && message });
+      size += line.length;
     }
+    entries.sort((a, b) => a.rank - b.rank);
+    for (; entries.length > most || size > BYTES_MAX; dropped += 1) size -= entries.pop().line.length;
     searched += answer.searched;
-    if (!answer.cursor && answer.unread > 0 && lines.length < most) {
-      throw new Error("The topic has too many partitions to export at once. Choose one.");
-    }
-  } while (goesOn(lines.length, searched) && answer.cursor && lines.length < most && size < BYTES_MAX);
-  return { lines: asked.from === "newest" ? lines.reverse() : lines, isAll: answer.unread === 0 };
+  } while (goesOn(entries.length, searched) && !isComplete());
+  const failed = entries.find((entry) => entry.failed)?.failed;
+  if (failed) throw new Error(`Partition ${failed.partition}, offset ${failed.offset}: ${failed.problem}`);
+  const lines = entries.map((entry) => entry.line);
+  return { lines: direction < 0 ? lines.reverse() : lines, isAll: answer.unread === 0 && dropped === 0 };
 }
 
 // `asked` has the parameters with which the page reads messages.
