@@ -135,9 +135,10 @@ pub fn write(leader: i32, place: &Place, batch: Bytes) -> Operation<i64> {
     Operation::new(api::PRODUCE, Recipient::Broker(leader), request, move |it: ProduceResponse, reply| {
         let written =
             reply.only(&subject, it.responses.into_iter().flat_map(|it| it.partition_responses).collect())?;
-        reply
-            .check(&subject, written.error_code, written.error_message.as_ref())
-            .map(|()| written.base_offset)
+        // The message for the batch wraps those of its records in the text of a Java object.
+        let of_record = written.record_errors.iter().find_map(|it| it.batch_index_error_message.as_ref());
+        reply.check(&subject, written.error_code, of_record.or(written.error_message.as_ref()))?;
+        Ok(written.base_offset)
     })
 }
 

@@ -204,11 +204,22 @@ pub(crate) fn check(code: i16) -> Result<(), Problem> {
 }
 
 fn refused(code: i16, message: Option<&str>) -> Problem {
-    let name = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError).name();
-    let is_denied = name.ends_with("AUTHORIZATION_FAILED");
-    let message = if is_denied { Some("The ACLs don't allow this.") } else { message };
-    let message = message.filter(|message| !message.is_empty());
-    Problem::Request(message.map_or_else(|| name.to_owned(), |message| format!("{message} ({name})")))
+    let error = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
+    let text = match (error, message) {
+        _ if error.name().ends_with("AUTHORIZATION_FAILED") => "The ACLs don't allow this.",
+        (_, Some(message)) if !message.is_empty() => message,
+        (ErrorCode::UnknownTopicOrPartition, _) => "The topic or the partition doesn't exist.",
+        (ErrorCode::GroupIdNotFound, _) => "The group doesn't exist.",
+        (ErrorCode::NotEnoughReplicas, _) => "Too few replicas are in sync.",
+        (ErrorCode::NotEnoughReplicasAfterAppend | ErrorCode::RequestTimedOut, _) => {
+            "The brokers haven't confirmed this in time. A change may have been made all the same."
+        }
+        (ErrorCode::NotLeaderOrFollower | ErrorCode::LeaderNotAvailable, _) => {
+            "The partition's leader is changing. Try again."
+        }
+        _ => "The broker has refused this.",
+    };
+    Problem::Request(format!("{text} ({})", error.name()))
 }
 
 /// The name of an error code; `None` for success.

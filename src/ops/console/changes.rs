@@ -1,7 +1,7 @@
 //! Changes of topics, and of the offsets of groups. Each can be previewed: then the answer lists the same steps, and
 //! nothing is changed.
 
-use super::calls::{Cluster, Problem, TIMEOUT_MS, error_name};
+use super::calls::{Cluster, Problem, TIMEOUT_MS};
 use super::topic::{Offsets, find, is_set, offsets, settings};
 use ringlog_admin::contents::{Contents, Cut};
 use ringlog_admin::partitions::Isolation::ReadUncommitted;
@@ -9,7 +9,7 @@ use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_admin::settings::{Resource, alter, describe_topics};
 use ringlog_admin::units::plain_value;
 use ringlog_admin::{CoordinatorType, Place, groups, retention, topics};
-use ringlog_base::plural;
+use ringlog_base::{ErrorCode, plural};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
 
@@ -83,7 +83,19 @@ pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     Ok(report(is_preview, &steps))
 }
 
-/// Changes a topic's settings. The body is `{"topic", "settings": {NAME: VALUE or null}}`.
+/// The topic of a change. The field `id` is optional, and is that of the preview.
+fn previewed_topic(cluster: &Cluster<'_>, body: &Value) -> Result<MetadataResponseTopic, Problem> {
+    let name = text(body, "topic")?;
+    let topic = find(cluster, name)?;
+    if body["id"].as_str().is_some_and(|seen| seen != topic.topic_id.to_string()) {
+        return Err(Problem::Request(format!(
+            "{name} was deleted and created again since the preview. Nothing was changed."
+        )));
+    }
+    Ok(topic)
+}
+
+/// Changes a topic's settings. The body is `{"topic", "id", "settings": {NAME: VALUE or null}}`.
 pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let topic = text(body, "topic")?;
@@ -92,7 +104,7 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
     if wanted.is_empty() {
         return Err(Problem::Request("No setting was changed.".to_owned()));
     }
-    let before = settings(cluster, topic)?;
+    let (found, before) = (previewed_topic(cluster, body)?, settings(cluster, topic)?);
     let step = |(name, value): &(&str, Option<&str>)| {
         let old = before.iter().find(|setting| &*setting.name == *name);
         let old_value = old.and_then(|setting| setting.value.as_deref()).unwrap_or("nothing");
@@ -107,22 +119,24 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
     let resource = Resource::Topic(topic.to_owned());
     cluster.run(alter(&resource, &wanted, true))?;
     let (losses, destroys) =
-        if retention::may_delete(&wanted) { losses(cluster, topic, &wanted)? } else { (Vec::new(), false) };
+        if retention::may_delete(&wanted) { losses(cluster, &found, &wanted)? } else { (Vec::new(), false) };
     if !is_preview {
         cluster.run(alter(&resource, &wanted, false))?;
     }
     let mut result = report(is_preview, &Vec::from_iter(wanted.iter().map(step).chain(losses)));
     result["destroys"] = destroys.into();
+    result["id"] = found.topic_id.to_string().into();
     Ok(result)
 }
 
 /// Says what a change of a topic's settings deletes, and whether records are lost.
 fn losses(
     cluster: &Cluster<'_>,
-    name: &str,
+    topic: &MetadataResponseTopic,
     changes: &[(&str, Option<&str>)],
 ) -> Result<(Vec<String>, bool), Problem> {
-    let (topic, names) = (find(cluster, name)?, [name.to_owned()]);
+    let name = topic.name.as_deref().unwrap_or_default();
+    let names = [name.to_owned()];
     let describe = |id| describe_topics(&Resource::Broker(Some(id)), &names, &retention::keys(), true);
     let answers = cluster.run_each(cluster.brokers()?, describe)?.into_iter();
     let views: Vec<_> = answers.filter_map(|(_, answer)| Some(answer.ok()?.pop()?.ok()?.1)).collect();
@@ -134,7 +148,7 @@ fn losses(
     }
     let now_ms = crate::wall_ms();
     let loss = |rule: retention::Rule| {
-        Ok(format!("Delete {}.", rule.loss(&contents(cluster, &topic, rule.cut(now_ms))?, &names, now_ms)))
+        Ok(format!("Delete {}.", rule.loss(&contents(cluster, topic, rule.cut(now_ms))?, &names, now_ms)))
     };
     let destroys = !rules.iter().all(|rule| rule.is_local());
     Ok((rules.into_iter().map(loss).collect::<Result<_, Problem>>()?, destroys))
@@ -150,20 +164,14 @@ fn contents(cluster: &Cluster<'_>, topic: &MetadataResponseTopic, cut: Cut<'_>) 
     Ok(contents)
 }
 
-/// Deletes a topic. The body is `{"topic", "id"}`. The `id` is optional, and is that of the preview.
+/// Deletes a topic. The body is `{"topic", "id"}`.
 pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let name = text(body, "topic")?;
-    let topic = find(cluster, name)?;
+    let topic = previewed_topic(cluster, body)?;
     if topic.is_internal {
         return Err(Problem::Request(format!(
             "The cluster keeps its own state in {name}. The console doesn't delete it."
-        )));
-    }
-    let id = topic.topic_id.to_string();
-    if body["id"].as_str().is_some_and(|seen| seen != id) {
-        return Err(Problem::Request(format!(
-            "{name} was deleted and created again since the preview. Nothing was deleted."
         )));
     }
     let (contents, names) = (contents(cluster, &topic, Cut::End)?, [name.to_owned()]);
@@ -183,7 +191,7 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
         }
     }
     let mut result = report(is_preview, &steps);
-    result["id"] = id.into();
+    result["id"] = topic.topic_id.to_string().into();
     Ok(result)
 }
 
@@ -193,7 +201,8 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
 pub(crate) fn set_offsets(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let (group, topic) = (text(body, "group")?, text(body, "topic")?);
-    let wanted = if is_preview { new_offsets(cluster, topic, body)? } else { given_offsets(body)? };
+    let (wanted, note) =
+        if is_preview { new_offsets(cluster, topic, body)? } else { (given_offsets(body)?, None) };
     if wanted.is_empty() {
         return Err(Problem::Request("There is no partition whose offset could be set.".to_owned()));
     }
@@ -202,7 +211,7 @@ pub(crate) fn set_offsets(cluster: &Cluster<'_>, body: &Value) -> Result<Value, 
         Some(from) => format!("{topic}-{partition}: from {from} to {to} ({:+})", to - from),
         None => format!("{topic}-{partition}: from no offset to {to}"),
     };
-    let steps: Vec<String> = wanted.iter().map(step).collect();
+    let steps: Vec<String> = note.into_iter().chain(wanted.iter().map(step)).collect();
     if !is_preview {
         commit(cluster, group, topic, &wanted)?;
     }
@@ -212,27 +221,35 @@ pub(crate) fn set_offsets(cluster: &Cluster<'_>, body: &Value) -> Result<Value, 
     Ok(result)
 }
 
-fn new_offsets(cluster: &Cluster<'_>, topic: &str, body: &Value) -> Result<Offsets, Problem> {
+/// The offsets that a preview proposes, with a note if they aren't what was asked for.
+fn new_offsets(
+    cluster: &Cluster<'_>,
+    topic: &str,
+    body: &Value,
+) -> Result<(Offsets, Option<String>), Problem> {
     let topic = find(cluster, topic)?;
     let at: Option<i64> = number(body, "at")?;
     let missing = || Problem::Request("Name the time or the offset (the field at).".to_owned());
     let time = if body["to"] == "time" { at.ok_or_else(missing)? } else { LATEST };
     let [starts, ends, at_time] = offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST, time])?;
     match body["to"].as_str() {
-        Some("earliest") => Ok(starts),
-        Some("latest") => Ok(ends),
-        // If all records are older than the requested time, the group continues at the end of the log.
-        Some("time") => Ok(ends
-            .into_iter()
-            .map(|(partition, end)| (partition, *at_time.get(&partition).unwrap_or(&end)))
-            .collect()),
+        Some("earliest") => Ok((starts, None)),
+        Some("latest") => Ok((ends, None)),
+        Some("time") => {
+            let older = ends.keys().filter(|partition| !at_time.contains_key(partition)).count();
+            let note = (older > 0).then(|| {
+                let all = plural(ends.len(), "partition");
+                format!("No record is that new in {older} of {all}. There the group continues at the end.")
+            });
+            Ok((ends.into_iter().chain(at_time).collect(), note))
+        }
         Some("offset") => {
             let at = at.ok_or_else(missing)?;
             let within = |(partition, end): (i32, i64)| {
                 let start = starts.get(&partition).copied().unwrap_or(0);
                 (partition, at.clamp(start, end.max(start)))
             };
-            Ok(ends.into_iter().map(within).collect())
+            Ok((ends.into_iter().map(within).collect(), None))
         }
         _ => Err(Problem::Request("Offsets can be set to earliest, latest, time or offset.".to_owned())),
     }
@@ -259,10 +276,12 @@ fn commit(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> 
         wanted.iter().map(|(partition, offset)| ((topic.to_owned(), *partition), *offset)).collect();
     let coordinator = cluster.coordinator(CoordinatorType::Group, group)?;
     cluster.run(groups::commit(group, &offsets, None).at(coordinator).catching())?.map_err(|refusal| {
-        let error = error_name(refusal.code).unwrap_or_default();
-        Problem::Request(format!(
-            "The offsets weren't set ({error}). They can only be set while no member of the group runs."
-        ))
+        if refusal.code == ErrorCode::UnknownMemberId.code() {
+            return Problem::Request(
+                "The offsets can only be set while no member of the group runs.".to_owned(),
+            );
+        }
+        refusal.into()
     })
 }
 

@@ -95,11 +95,12 @@ pub(crate) fn cluster(
         })
     };
     let health = Health::of(&metadata.topics, &Adding::of(cluster, &metadata.topics));
+    let is_stale = cluster.run(topics::storage(Some("")))?.is_stale;
     Ok(json!({
-        "cluster_id": &*described.cluster_id, "controller": described.controller_id,
+        "cluster_id": &*described.cluster_id, "controller": (!is_stale).then_some(described.controller_id),
         "brokers": described.brokers.iter().map(broker).collect::<Vec<_>>(),
         "topics": metadata.topics.len(), "partitions": health.partitions, "offline": health.offline,
-        "under_replicated": health.under_replicated, "stale": cluster.run(topics::storage(Some("")))?.is_stale,
+        "under_replicated": health.under_replicated, "stale": is_stale,
         // The console's principal lacks permissions, so lists may be incomplete.
         "restricted": is_refused,
     }))

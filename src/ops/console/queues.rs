@@ -61,9 +61,26 @@ pub(crate) fn records(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pro
     // A user may be allowed to see the group, but not its settings.
     let settings = settings_of(cluster, group).unwrap_or_default();
     let [paused, letters] = [PAUSED, LETTERS_TOPIC].map(|name| value_of(&settings, name).unwrap_or_default());
-    Ok(
-        json!({ "records": records.collect::<Vec<_>>(), "paused": paused.eq_ignore_ascii_case("true"), "letters": letters }),
-    )
+    let waiting = |(.., passed, end): &(i32, Passed, i64)| (end - passed.offset()).max(0);
+    let progress = if letters.is_empty() { None } else { replay_progress(cluster, group, letters).ok() };
+    Ok(json!({
+        "records": records.collect::<Vec<_>>(), "paused": paused.eq_ignore_ascii_case("true"), "letters": letters,
+        // The topic may have the letters of other groups too.
+        "letters_max": progress.map(|all| all.iter().map(waiting).sum::<i64>()),
+    }))
+}
+
+/// Each partition of a group's dead letters, with what replays have passed, and with its end.
+fn replay_progress(
+    cluster: &Cluster<'_>,
+    group: &str,
+    topic: &str,
+) -> Result<Vec<(i32, Passed, i64)>, Problem> {
+    let [starts, ends] = offsets(cluster, &find(cluster, topic)?, ReadUncommitted, [EARLIEST, LATEST])?;
+    let replayed = cluster.run(shares::replay_positions(&position_group(group), topic))?;
+    let passed =
+        |partition| Passed::read(replayed.get(&partition), starts.get(&partition).map_or(0, |start| *start));
+    Ok(ends.into_iter().map(|(partition, end)| (partition, passed(partition), end)).collect())
 }
 
 fn record_at(topic: &str, partition: Option<i64>, offset: Option<i64>) -> Result<(Place, i64), Problem> {
@@ -135,8 +152,7 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
     if !is_preview {
         client.take_lock(group)?;
     }
-    let [starts, ends] = offsets(cluster, &find(cluster, &name)?, ReadUncommitted, [EARLIEST, LATEST])?;
-    let replayed = cluster.run(shares::replay_positions(&position_group(group), &name))?;
+    let progress = replay_progress(cluster, group, &name)?;
     let topics = cluster.run(shares::positions(group, 0))?.into_iter().map(|((topic, _), _)| topic).collect();
     let now_ms = crate::wall_ms();
     let mut replay = Replay {
@@ -152,8 +168,7 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
         replay.hazards.extend(cluster.run(shares::replay_hazard(&topic))?.map(|why| (topic, why)));
     }
     let (mut budget, mut left) = (REPLAYED_MAX, 0);
-    for (partition, end) in ends {
-        let passed = Passed::read(replayed.get(&partition), starts.get(&partition).map_or(0, |start| *start));
+    for (partition, passed, end) in progress {
         let start = passed.offset();
         let upto =
             block_on(replay.run(&mut client, &(name.clone(), partition), passed, end.min(start + budget)))?;

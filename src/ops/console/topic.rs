@@ -8,7 +8,7 @@ use ringlog_admin::partitions::Isolation::{self, ReadCommitted, ReadUncommitted}
 use ringlog_admin::partitions::{self, EARLIEST, EARLIEST_LOCAL, FoundOffsets, LATEST};
 use ringlog_admin::settings::{self, Resource, Setting};
 use ringlog_admin::{Place, topics};
-use ringlog_base::{Order, SortedMap};
+use ringlog_base::{ErrorCode, Order, SortedMap};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
 
@@ -21,6 +21,7 @@ pub(crate) type Offsets = SortedMap<i32, i64>;
 /// A topic's metadata.
 pub(crate) fn find(cluster: &Cluster<'_>, name: &str) -> Result<MetadataResponseTopic, Problem> {
     let topic = cluster.run(topics::metadata(Some(&[name.to_owned()])))?.topics.pop();
+    let topic = topic.filter(|it| it.error_code != ErrorCode::UnknownTopicOrPartition.code());
     let topic = topic.ok_or_else(|| Problem::Request(format!("There is no topic {name}.")))?;
     check(topic.error_code)?;
     Ok(topic)
@@ -168,7 +169,6 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
 mod tests {
     use super::*;
     use ringlog_admin::Refusal;
-    use ringlog_base::ErrorCode;
 
     #[test]
     fn an_offset_that_is_unknown_differs_from_none() {

@@ -79,6 +79,7 @@ struct ConsolePages {
     node: Arc<dyn NodeHandle>,
     metrics: Registry,
     access: ConsoleAccess,
+    has_authorizer: bool,
     begun: Instant,
     history: Mutex<History>,
 }
@@ -91,6 +92,7 @@ pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, conf: &Broke
         node,
         metrics: metrics.clone(),
         access,
+        has_authorizer: conf.authorizer.is_some(),
         begun: Instant::now(),
         history: Mutex::default(),
     });
@@ -192,6 +194,7 @@ impl ConsolePages {
             "me" => json!({
                 "user": request.user.map(|it| &it.principal), "sees_everything": sight.has_everything(),
                 "sees_cluster": sight.has_cluster(), "can_sign_out": request.user.is_some_and(|it| it.can_sign_out),
+                "acls_may_hide": self.has_authorizer && (request.user.is_none() || !sight.has_everything()),
             }),
             "findings" => {
                 let report = findings::report(&*self.node);

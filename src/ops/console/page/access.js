@@ -1,7 +1,7 @@
 // Who may do what: ACLs and users.
 import { ask, destroy } from "./changes.js";
 import { get, repeat } from "./data.js";
-import { count, h, labelled, number, section, select, setText, table } from "./dom.js";
+import { count, h, keepInAddress, labelled, number, section, select, setText, table } from "./dom.js";
 
 // A table with more rows would make the page slow. The search finds the others.
 const ROWS_MAX = 500;
@@ -83,13 +83,14 @@ const USERS = [
 ];
 
 export function accessPage({ isShown, report }) {
-  let [acls, users] = [[], []];
+  let [acls, users] = [null, null];
   const open = h("p", { class: "notice warn", hidden: true },
     "This cluster has no authorizer, so every client may do everything.");
   const shown = h("p", { class: "facts", role: "status" });
   const search = h("input", {
     type: "search", placeholder: "Search ACLs and users", "aria-label": "Search ACLs and users", oninput: update,
   });
+  keepInAddress({ search });
   const load = async () => {
     const [listed, known] = await Promise.all([get("acls"), get("users")]);
     [acls, users] = [listed.acls, known.users];
@@ -98,11 +99,12 @@ export function accessPage({ isShown, report }) {
   };
   const add = h("button", { type: "button", class: "primary", onclick: () => addAcls(load) }, "Add ACLs");
   const aclList = table({
-    label: "ACLs", columns: ACLS(load), key: JSON.stringify, sort: "principal", empty: "Loading",
+    label: "ACLs", columns: ACLS(load), key: JSON.stringify, sort: "principal",
   });
-  const userList = table({ label: "Users", columns: USERS, key: (row) => row.name, sort: "name", empty: "Loading" });
+  const userList = table({ label: "Users", columns: USERS, key: (row) => row.name, sort: "name" });
 
   function update() {
+    if (!acls) return;
     const has = (text) => text.toLowerCase().includes(search.value.toLowerCase());
     const found = acls.filter((acl) => has(`${acl.principal} ${rule(acl)} ${resource(acl)} ${acl.host}`));
     const named = users.filter((user) => has(user.name));

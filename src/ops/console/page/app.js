@@ -2,7 +2,7 @@
 import { accessPage } from "./access.js";
 import { brokerPage } from "./broker.js";
 import { clusterPage } from "./cluster.js";
-import { get, signOut } from "./data.js";
+import { getMe, signOut } from "./data.js";
 import { h, setText } from "./dom.js";
 import { findingsPage, onFindings, watchFindings } from "./findings.js";
 import { groupPage, groupsPage } from "./groups.js";
@@ -43,7 +43,7 @@ function decoded(word) {
 
 function show() {
   if (!location.hash.startsWith("#/") && location.hash !== "") return;
-  const words = location.hash.slice(2).split("/").map(decoded);
+  const words = location.hash.slice(2).split("?")[0].split("/").map(decoded);
   document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
   const [title, page, parent = words[0]] = PAGES.get(words[0]) ?? PAGES.get("");
   const number = (shown += 1);
@@ -56,9 +56,14 @@ function show() {
   document.body.dataset.page = words[0];
   document.title = `${words[1] ?? title} · Ringlog`;
   onFindings(() => {});
-  const report = (text) => {
-    setText(problem, text);
-    problem.hidden = !text;
+  // A page has several sources of data, and the success of one must not hide the failure of another.
+  const problems = new Map();
+  const report = (text, source) => {
+    problems.set(source, text);
+    const first = [...problems.values()].find(Boolean) ?? "";
+    setText(problem, first);
+    problem.hidden = !first;
+    for (const one of main.querySelectorAll("[data-pending]")) setText(one, first ? "Not loaded" : one.dataset.pending);
   };
   report("");
   main.replaceChildren(page({ words, isShown: () => number === shown, report }));
@@ -90,7 +95,7 @@ applyTheme(localStorage.getItem("theme"));
 show();
 
 // The menu has only the pages that can show the user something.
-get("me").then((me) => {
+getMe().then((me) => {
   const [user, button] = ["user", "sign-out"].map((id) => document.getElementById(id));
   setText(user, me.user?.replace(/^User:/, "") ?? "");
   user.hidden = !me.user;

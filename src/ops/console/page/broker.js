@@ -1,6 +1,6 @@
 // One broker: its state, what was found about it, its load, its replicas and its settings.
 import { get, getActivity, repeat } from "./data.js";
-import { byteRate, bytes, count, duration, h, link, number, rate, section, setText, table } from "./dom.js";
+import { byteRate, bytes, count, duration, h, link, number, pending, rate, section, setText, table } from "./dom.js";
 import { disksOf, findingsList, findingsOf, onFindings, toneOf, troubles } from "./findings.js";
 import { settingsView } from "./settings.js";
 
@@ -84,11 +84,10 @@ function clientsOf(shards) {
 
 function loadView(id) {
   const shards = table({
-    label: "Shards", columns: SHARDS, key: (row) => row.shard, sort: "shard", empty: "Measuring",
+    label: "Shards", columns: SHARDS, key: (row) => row.shard, sort: "shard",
   });
   const clients = table({
     label: "Clients", columns: CLIENTS, key: (row) => row.client_id, sort: "received_bytes", descending: true,
-    empty: "Measuring",
   });
   const load = async () => {
     const own = (await getActivity()).shards.filter((shard) => shard.broker === id);
@@ -103,12 +102,12 @@ function loadView(id) {
 
 export function brokerPage({ words, isShown, report }) {
   const [id, view = "load"] = [Number(words[1]), words[2]];
-  const [state, facts] = [h("span", {}, "Loading"), h("span")];
+  const [state, facts] = [h("span", {}, pending()), h("span")];
   const space = h("p", { class: "facts lines" });
   const found = findingsList();
   const load = loadView(id);
   const replicas = table({
-    label: "Replicas", columns: TOPICS, key: (row) => row.name, sort: "bytes", descending: true, empty: "Loading",
+    label: "Replicas", columns: TOPICS, key: (row) => row.name, sort: "bytes", descending: true,
   });
   const settings = settingsView();
   let cluster = null;

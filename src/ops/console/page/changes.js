@@ -1,5 +1,5 @@
 // Changes. Each is first previewed by the broker, and made only after a look at what exactly will happen.
-import { change } from "./data.js";
+import { change, groupsOf } from "./data.js";
 import { h, labelled, select, setText, TIME_LABEL } from "./dom.js";
 
 export function open(title, content) {
@@ -33,9 +33,12 @@ export const problemLine = () => h("p", { class: "problem bad", role: "alert" })
 // A preview opens under the pointer, so its button ignores the rest of a double click or a double tap.
 const ARMING_MS = 600;
 
-// Shows the steps of a change. `final` turns the preview into the request that makes the change.
-async function confirm({ name, body, title, verb, keep, danger = false, done, final = (given) => given }) {
+// Shows the steps of a change, and returns the dialog. `more` finds further steps. `final` turns the preview into the
+// request that makes the change.
+async function confirm({ name, body, title, verb, keep, danger = false, done, more, final = (given) => given }) {
+  const address = location.hash;
   const preview = await change(name, { ...body, preview: true });
+  const steps = [...preview.steps, ...await more?.() ?? []];
   const make = () => attempt(dialog, async () => {
     const result = await change(name, final(body, preview));
     dialog.close();
@@ -46,18 +49,30 @@ async function confirm({ name, body, title, verb, keep, danger = false, done, fi
   const button = h("button", { type: "button", class: tone, disabled: true, onclick }, verb);
   setTimeout(() => (button.disabled = false), ARMING_MS);
   const dialog = open(title, [
-    h("p", {}, "This will happen:"), h("ul", { class: "steps" }, preview.steps.map((step) => h("li", {}, step))),
+    h("p", {}, "This will happen:"), h("ul", { class: "steps" }, steps.map((step) => h("li", {}, step))),
     problemLine(), h("div", { class: "buttons" }, cancel(keep), button),
   ]);
+  // The user may have left the page while the broker was asked.
+  if (location.hash !== address) dialog.close();
+  return dialog;
 }
 
-// Asks for the details of a change first. `read` turns the form into the request's body.
-export function ask({ title, fields, read, ...rest }) {
+// Asks for the details of a change first. `read` turns the form into the request's body. The form waits behind the
+// preview, so that Back loses nothing.
+export function ask({ title, fields, read, done, ...rest }) {
+  const finish = (result) => {
+    dialog.close();
+    return done(result);
+  };
   const next = (event) => {
     event.preventDefault();
     attempt(dialog, async () => {
-      await confirm({ title, body: read(new FormData(form)), ...rest });
-      dialog.close();
+      const preview = await confirm({ title, body: read(new FormData(form)), keep: "Back", done: finish, ...rest });
+      dialog.hidden = true;
+      preview.addEventListener("close", () => {
+        dialog.hidden = false;
+        form.querySelector("[type=submit]").focus();
+      });
     });
   };
   const form = h("form", { onsubmit: next }, fields, problemLine(),
@@ -94,10 +109,13 @@ export function createTopic(done) {
   });
 }
 
+// The change is refused if the topic was created anew since the preview.
+const ofSameTopic = (body, preview) => ({ ...body, id: preview.id });
+
 export function changeSetting(topic, setting, done) {
   const reset = h("input", { type: "checkbox", name: "reset" });
   ask({
-    name: "topic-settings", title: `Change ${setting.name}`, verb: "Change setting", done,
+    name: "topic-settings", title: `Change ${setting.name}`, verb: "Change setting", done, final: ofSameTopic,
     fields: [
       setting.about && h("p", {}, setting.about),
       labelled("Value", h("input", { name: "value", value: setting.value ?? "", autocomplete: "off" })),
@@ -117,8 +135,15 @@ export async function destroy(options) {
 }
 
 export function deleteTopic(topic, done) {
-  const final = (body, preview) => ({ ...body, id: preview.id });
-  destroy({ name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", done, final });
+  const more = async () => {
+    // A topic must be easy to delete in a broken cluster too.
+    const { names, partial } = await groupsOf(topic).catch(() => ({ names: [], partial: true }));
+    if (names.length === 0) return [partial ? "No group is known to read it." : "No group reads it."];
+    return [`These groups read it: ${names.join(", ")}${partial ? ", and possibly others" : ""}.`];
+  };
+  destroy({
+    name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", done, more, final: ofSameTopic,
+  });
 }
 
 export function setPaused(group, paused, done) {
@@ -136,11 +161,22 @@ export function replayLetters(group, done) {
   destroy({ name: "replay", body: { group }, title, verb: "Replay", danger: false, done: report });
 }
 
+// The form of each topic's record. It keeps what was typed until the record is produced.
+const drafts = new Map();
+
 export function produce(topic, done) {
+  if (!drafts.has(topic)) drafts.set(topic, recordForm(topic));
+  ask({ ...drafts.get(topic), done: (result) => {
+    drafts.delete(topic);
+    return done(result);
+  } });
+}
+
+function recordForm(topic) {
   const value = h("textarea", { name: "value", rows: 6 });
   const tombstone = h("input", { type: "checkbox", onchange: () => (value.disabled = tombstone.checked) });
-  ask({
-    name: "produce", title: `Produce a record to ${topic}`, verb: "Produce", done,
+  return {
+    name: "produce", title: `Produce a record to ${topic}`, verb: "Produce",
     fields: [
       h("div", { class: "pair" },
         labelled("Key", h("input", { name: "key", autocomplete: "off", placeholder: "None" })),
@@ -154,7 +190,7 @@ export function produce(topic, done) {
       headers: pairsOf(form.get("headers"), "header").map(([name, text]) => ({ name, value: text })),
     }),
     final: (body, preview) => ({ ...body, partition: preview.partition }),
-  });
+  };
 }
 
 const TARGETS = [
@@ -183,6 +219,7 @@ export function setOffsets(group, topics, done) {
     read: (form) => {
       const at = form.get("to") === "time" ? new Date(form.get("time")).getTime() : numberOrNull(form.get("offset"));
       if (form.get("to") === "time" && Number.isNaN(at)) throw new Error("Choose a time.");
+      if (form.get("to") === "offset" && at === null) throw new Error("Enter an offset.");
       return { group, topic: form.get("topic"), to: form.get("to"), at };
     },
     // Exactly the offsets that were shown are set, even if there are new records meanwhile.

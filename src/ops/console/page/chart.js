@@ -1,6 +1,6 @@
 // Small live charts: the latest value in large figures, and its course over the last hour.
 import { BYTES_IN, BYTES_OUT, get, RECORDS_IN, watchTraffic } from "./data.js";
-import { byteRate, h, NOTHING, rate, setText, svg } from "./dom.js";
+import { byteRate, h, NOTHING, pending, rate, setText, svg } from "./dom.js";
 
 const [WIDTH, HEIGHT] = [300, 64];
 
@@ -8,7 +8,7 @@ function chart(title, format) {
   const area = svg("path", { class: "area" });
   const line = svg("path", { class: "line" });
   const value = h("strong", {}, NOTHING);
-  const most = h("span", {}, "Measuring");
+  const most = h("span", {}, pending("Measuring"));
   const begin = h("span");
   const picture = svg("svg", {
     viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": title,

@@ -1,8 +1,8 @@
 // The cluster at a glance: its state, the traffic, the brokers, the busiest topics and the groups that are behind.
 import { brokerState, brokerTone, fullIn } from "./broker.js";
 import { trafficCharts } from "./chart.js";
-import { BYTES_IN, get, RECORDS_IN, repeat } from "./data.js";
-import { badge, bounded, byteRate, bytes, count, duration, h, link, NOTHING, number, rate, section, table } from "./dom.js";
+import { BYTES_IN, get, noneOr, RECORDS_IN, repeat } from "./data.js";
+import { bounded, byteRate, bytes, count, duration, h, link, NOTHING, number, pending, rate, section, table } from "./dom.js";
 import { clusterTroubles, onFindings, troubles } from "./findings.js";
 
 const LIST_MAX = 5;
@@ -63,27 +63,27 @@ function state(cluster) {
   ];
 }
 
-const topList = (title, columns, empty) => {
-  const list = table({ label: title, columns, key: (row) => row.name, empty });
+const topList = (title, columns) => {
+  const list = table({ label: title, columns, key: (row) => row.name });
   return { ...list, element: section(title, list.element) };
 };
 
 export function clusterPage({ isShown, report }) {
   let cluster = null;
-  const summary = h("div", {}, badge("Loading"));
+  const summary = h("div", {}, h("p", { class: "facts" }, pending()));
   const brokers = table({
-    label: "Brokers", columns: BROKERS(() => cluster.controller), key: (row) => row.id, sort: "id", empty: "Loading",
+    label: "Brokers", columns: BROKERS(() => cluster.controller), key: (row) => row.id, sort: "id",
   });
   const topics = topList("Busiest topics", [
     { id: "name", title: "Topic", text: (row) => row.name, href: (row) => `#/topic/${encodeURIComponent(row.name)}` },
     { id: "records", title: "Records", text: (row) => rate(row.rates[RECORDS_IN]), class: "number" },
     { id: "bytes", title: "Written", text: (row) => byteRate(row.rates[BYTES_IN]), class: "number" },
-  ], "Measuring");
+  ]);
   const groups = topList("Groups that are behind", [
     { id: "name", title: "Group", text: (row) => row.name, href: (row) => `#/group/${encodeURIComponent(row.name)}` },
     { id: "records", title: "Records", text: (row) => bounded(row.records, row.at_least, number), class: "number" },
     { id: "time", title: "Time", text: (row) => bounded(row.ms, row.ms_at_least, duration), class: "number" },
-  ], "Loading");
+  ]);
 
   const charts = trafficCharts({
     isShown,
@@ -108,7 +108,7 @@ export function clusterPage({ isShown, report }) {
     const { groups: all, partial } = await get("lag");
     const lag = Object.entries(all).map(([name, one]) => ({ name, ...one }));
     const behind = lag.filter((group) => !group.keeps_up).sort((a, b) => b.ms - a.ms);
-    const calm = lag.length > 0 ? "All groups keep up." : "No group has read anything yet.";
+    const calm = lag.length > 0 ? "All groups keep up." : await noneOr("group", "No group has read anything yet.");
     groups.setEmpty(partial ? "The lag of some groups is unknown." : calm);
     groups.update(behind.slice(0, LIST_MAX));
   }, isShown, report, 5000);

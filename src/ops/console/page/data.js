@@ -33,6 +33,26 @@ export function get(name, parameters = {}) {
   return load(`/api/${name}${query && `?${query}`}`, name === "messages" ? SEARCH_PATIENCE : PATIENCE);
 }
 
+let me = null;
+
+export async function getMe() {
+  me ??= await get("me");
+  return me;
+}
+
+// What to say about an empty list of topics or groups. Brokers leave out those that the user may not see.
+export async function noneOr(noun, text) {
+  return (await getMe()).acls_may_hide ? `There is no ${noun} that the ACLs let you see.` : text;
+}
+
+// The groups that read a topic. With `partial`, there may be others.
+export async function groupsOf(topic) {
+  const { groups, partial } = await get("lag");
+  const { user, acls_may_hide: mayHide } = await getMe();
+  const names = Object.keys(groups).filter((group) => groups[group].topics.includes(topic));
+  return { names, partial: partial || Boolean(user && mayHide) };
+}
+
 export const getActivity = () => load("/activity");
 
 export function change(name, body) {
@@ -45,7 +65,7 @@ export function change(name, body) {
 const INTERVAL = 3000;
 
 // Runs a function now and then again and again, as long as its page is shown. `problem` gets the text of an error, or
-// nothing after a success.
+// nothing after a success, and the function.
 export function repeat(run, isShown, problem, interval = INTERVAL) {
   let loaded = null;
   const turn = async () => {
@@ -54,10 +74,10 @@ export function repeat(run, isShown, problem, interval = INTERVAL) {
       try {
         await run();
         loaded = new Date();
-        if (isShown()) problem("");
+        if (isShown()) problem("", run);
       } catch (error) {
         const age = loaded ? ` The figures are from ${loaded.toLocaleTimeString()}.` : "";
-        if (isShown()) problem(`${error.message}${age} This page tries again.`);
+        if (isShown()) problem(`${error.message}${age} This page tries again.`, run);
       }
     }
     setTimeout(turn, interval);

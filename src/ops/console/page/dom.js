@@ -20,6 +20,34 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+// Stands for something that isn't loaded yet. While the page has a problem, it says that instead.
+export const pending = (text = "Loading") => h("span", { "data-pending": text }, text);
+
+// Gives fields the values that the address has for them, and keeps the address up to date. So a filter survives Back
+// and a reload, and can be sent as a link. A time is kept in UTC.
+export function keepInAddress(fields) {
+  const [path, query] = location.hash.split(/\?(.*)/);
+  const given = new URLSearchParams(query);
+  const isTime = (field) => field.type === "datetime-local";
+  const read = (field) => {
+    if (field.type === "checkbox") return String(field.checked);
+    return isTime(field) ? new Date(field.value).toJSON() ?? "" : field.value;
+  };
+  const all = Object.entries(fields).map(([name, field]) => [name, field, read(field)]);
+  const keep = () => {
+    const changed = all.filter(([, field, usual]) => read(field) !== usual);
+    const text = new URLSearchParams(changed.map(([name, field]) => [name, read(field)])).toString();
+    history.replaceState(null, "", `${path}${text && `?${text}`}`);
+  };
+  for (const [name, field, usual] of all) {
+    const text = given.get(name) ?? usual;
+    if (field.type === "checkbox") field.checked = text === "true";
+    else field.value = isTime(field) ? time(Date.parse(text)).replace(NOTHING, "").replace(" ", "T") : text;
+    if (field.selectedIndex === -1) field.value = usual;
+    field.addEventListener("input", keep);
+  }
+}
+
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
@@ -99,16 +127,17 @@ export function select(name, options, value) {
 // A nearly full bar is a warning unless `isProgress`. With `isSupply`, a nearly empty bar is the warning.
 // A column with `press(row)` has buttons, and `about(row)` names them for screen readers.
 // A column with `concerns(row)` is shown only if it concerns a row.
-export function table({ label, columns, key, sort, descending = false, empty }) {
+// `empty` is the text for a table without rows. It isn't shown before the first `update`.
+export function table({ label, columns, key, sort, descending = false, empty = "Nothing here yet." }) {
   let [sortBy, reverse, rows] = [sort, descending, []];
   const known = new Map();
   const body = h("tbody");
-  const none = h("p", { class: "empty" }, empty ?? "Nothing here yet.");
+  const none = h("p", { class: "empty" }, pending());
   const heads = columns.map((column) => {
     const button = h("button", { type: "button", onclick: () => sortWith(column) }, column.title);
     return h("th", { scope: "col", class: column.class ?? "" }, column.value ? button : column.title);
   });
-  const frame = h("div", { class: "scroll" },
+  const frame = h("div", { class: "scroll", hidden: true },
     h("table", { "aria-label": label }, h("thead", {}, h("tr", {}, heads)), body));
 
   function sortWith(column) {
@@ -147,10 +176,10 @@ export function table({ label, columns, key, sort, descending = false, empty }) 
     }
     frame.hidden = rows.length === 0;
     none.hidden = rows.length > 0;
+    setText(none, empty);
   }
 
-  update([]);
-  return { element: h("div", {}, frame, none), update, setEmpty: (text) => setText(none, text) };
+  return { element: h("div", {}, frame, none), update, setEmpty: (text) => (empty = text) };
 }
 
 const newLine = (columns) => h("tr", {}, columns.map((column) => {

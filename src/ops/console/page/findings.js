@@ -52,20 +52,24 @@ export function findingsList() {
   return { element, update };
 }
 
+async function loadFindings() {
+  // Findings that can't be confirmed any more aren't shown.
+  ({ findings, disks = [], error: problem = "" } = await get("findings").catch((error) => ({
+    findings: null, error: error.message,
+  })));
+  listener();
+}
+
 export function watchFindings(banner) {
   const [first, rest] = [h("span"), h("span")];
   banner.append(first, rest);
   repeat(async () => {
-    // Findings that can't be confirmed any more aren't shown.
-    ({ findings, disks = [], error: problem = "" } = await get("findings").catch((error) => ({
-      findings: null, error: error.message,
-    })));
+    await loadFindings();
     const found = clusterTroubles();
     banner.hidden = found.length === 0;
     banner.className = `notice ${toneOf(found)}`;
     setText(first, found[0]?.problem.replaceAll("`", "") ?? "");
     setText(rest, found.length > 1 ? `and ${found.length - 1} more` : "Details");
-    listener();
   }, () => true, () => {}, INTERVAL);
 }
 
@@ -78,6 +82,8 @@ export function findingsPage() {
     state.className = findings ? "notice good" : problem ? "notice warn" : "facts";
     setText(state, findings ? "Nothing found." : problem ? `The findings aren't known: ${problem}` : "Loading");
   });
+  // Nobody watches the findings for a user who may not see them.
+  loadFindings();
   return h("div", {}, h("h1", {}, "Findings"),
     h("p", { class: "facts" }, "What the brokers know to be wrong, as in ", h("code", {}, "ringlog doctor"),
       ". Causes come before their effects."),

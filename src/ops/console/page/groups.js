@@ -1,7 +1,9 @@
 // Groups of all types: how far they are behind, their members, and why they were rebalanced.
 import { cancel, destroy, open, replayLetters, setOffsets, setPaused } from "./changes.js";
-import { get, repeat } from "./data.js";
-import { bounded, count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
+import { get, noneOr, repeat } from "./data.js";
+import {
+  bounded, count, duration, h, keepInAddress, link, NOTHING, number, pending, rate, section, setText, table,
+} from "./dom.js";
 import { heldNotice } from "./transactions.js";
 
 // The lag of a group that keeps up is only what it has read since its last commit.
@@ -38,13 +40,14 @@ const GROUPS = [
 ];
 
 export function groupsPage({ isShown, report }) {
-  const shown = h("p", { class: "facts" }, "Loading");
-  const list = table({
-    label: "Groups", columns: GROUPS, key: (row) => row.name, sort: "name", empty: "No group has read anything yet.",
-  });
+  const shown = h("p", { class: "facts" });
+  const list = table({ label: "Groups", columns: GROUPS, key: (row) => row.name, sort: "name" });
   const search = h("input", { type: "search", placeholder: "Search groups", "aria-label": "Search groups" });
-  let groups = [];
+  keepInAddress({ search });
+  let [groups, none] = [null, ""];
   const update = () => {
+    if (!groups) return;
+    list.setEmpty(search.value && groups.length > 0 ? "No group has this in its name." : none);
     const found = groups.filter((group) => group.name.toLowerCase().includes(search.value.toLowerCase()));
     setText(shown, count(found.length, "group"));
     list.update(found);
@@ -52,6 +55,7 @@ export function groupsPage({ isShown, report }) {
   search.addEventListener("input", update);
   repeat(async () => {
     const [listed, lag] = await Promise.all([get("groups"), get("lag")]);
+    none = listed.problems.length > 0 ? "No group is known." : await noneOr("group", "No group has read anything yet.");
     groups = listed.groups.map((group) => ({ ...group, lag: lag.groups[group.name] }));
     update();
     if (listed.problems.length > 0) {
@@ -121,7 +125,7 @@ const SHARE_LAG = [
   ...LAG.slice(0, 2), counted("start", "Start"), counted("records", "Unfinished", "number"),
   { id: "time", title: "Oldest", value: (row) => row.ms, text: (row) => duration(row.ms), class: "number", tone: lagTone },
   counted("locks", "Locks"), counted("delayed", "Delayed"), counted("blocked", "Blocked"),
-  counted("redeliveries", "Redeliveries"), counted("dead_letters", "Dead letters"), counted("given_up", "Given up"),
+  counted("redeliveries", "Redeliveries"), counted("given_up", "Given up"),
 ];
 
 function reason(row) {
@@ -162,6 +166,12 @@ function recordButtons(group, done) {
   return [button("Key", showKey), change("Release", "release-record", false), change("Remove", "remove-record", true)];
 }
 
+function lettersText({ letters, letters_max: most }) {
+  if (!letters) return ["No topic for dead letters is known."];
+  const amount = most === null ? "an unknown number" : most === 0 ? "none" : `at most ${number(most)}`;
+  return [`Waiting for a replay: ${amount}, in `, h("a", { href: link("topic", letters) }, letters), "."];
+}
+
 // The first line of each rebalance says when it was, the others why and what moved.
 function rebalance([title, ...lines]) {
   const causes = lines.filter((text) => text.startsWith("  because ")).map((text) => text.trim());
@@ -172,28 +182,31 @@ function rebalance([title, ...lines]) {
 
 export function groupPage({ words, isShown, report }) {
   const name = words[1];
-  const facts = h("p", { class: "facts" }, "Loading");
+  const facts = h("p", { class: "facts" }, pending());
   const members = table({
     label: "Members", columns: MEMBERS, key: (row) => row.id, sort: "client", empty: "No member is running.",
   });
   const lag = table({
     label: "Lag", columns: LAG, key: (row) => `${row.topic}-${row.partition}`, sort: "records", descending: true,
-    empty: "The group hasn't committed any offset.",
+    empty: "No committed offset is known.",
   });
   const shares = table({
     label: "Unfinished records", columns: SHARE_LAG, key: (row) => `${row.topic}-${row.partition}`, sort: "records",
-    descending: true, empty: "The group hasn't begun to read.",
+    descending: true, empty: "The group isn't known to read any partition.",
   });
   const waiting = table({
     label: "Waiting records", columns: [...WAITING, ...recordButtons(name, () => load())], key: recordName, sort: "state",
     empty: "No record is held, delayed or blocked.",
   });
-  const queue = section("The first held, delayed and blocked records", waiting.element);
+  const letters = h("p", { class: "facts" }, pending());
+  const queue = h("div", {},
+    h("p", { class: "facts" }, "Redeliveries and records given up are counted since the last restart or change of leader."),
+    section("Dead letters", letters), section("The first held, delayed and blocked records", waiting.element));
   let paused = false;
   const pause = h("button", { type: "button", hidden: true, onclick: () => setPaused(name, !paused, load) }, "Pause");
   const replay = h("button", { type: "button", hidden: true, onclick: () => replayLetters(name, load) }, "Replay dead letters");
   const problem = h("p", { class: "notice warn", hidden: true });
-  const history = h("ol", { class: "history" });
+  const history = h("ol", { class: "history" }, h("li", { class: "empty" }, pending()));
   const held = heldNotice();
   let topics = [];
   let told = "";
@@ -212,14 +225,15 @@ export function groupPage({ words, isShown, report }) {
     if (group.type === "share") {
       // A share group has neither committed offsets nor rebalances.
       button.remove();
-      rebalances.replaceWith(queue);
-      lag.element.replaceWith(shares.element);
+      rebalances.remove();
+      lag.element.replaceWith(shares.element, queue);
       shares.update(behind.partitions);
       const troubled = behind.partitions.find((one) => one.problem);
       problem.hidden = !troubled;
       setText(problem, troubled ? `${troubled.topic}-${troubled.partition}: ${troubled.problem}.` : "");
       const listed = await get("queue", { group: name });
       waiting.update(listed.records);
+      letters.replaceChildren(...lettersText(listed));
       paused = listed.paused;
       setText(pause, paused ? "Resume" : "Pause");
       [pause.hidden, replay.hidden] = [false, !listed.letters];

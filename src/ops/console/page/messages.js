@@ -1,6 +1,6 @@
 // The messages of a topic.
 import { get } from "./data.js";
-import { badge, bytes, count, h, labelled, NOTHING, number, select, setText, time, TIME_LABEL } from "./dom.js";
+import { badge, bytes, count, h, keepInAddress, labelled, NOTHING, number, select, setText, time, TIME_LABEL } from "./dom.js";
 import { exportMessages } from "./export.js";
 
 const FROM = [["newest", "Newest"], ["oldest", "Oldest"], ["offset", "From offset"], ["time", "From time"]];
@@ -139,40 +139,56 @@ function parameters(fields, topic) {
   if (from === "offset" && at === "") throw new Error("Enter the offset from which to read.");
   return {
     topic, from, at: ["time", "offset"].includes(from) ? at : "", partition: fields.partition.value,
-    key: fields.key.value, whole_key: fields.wholeKey.checked || "", value: fields.value.value, limit: fields.limit.value,
+    key: fields.key.value, whole_key: fields.wholeKey.checked || "", value: fields.value.value,
+    header: fields.header.value, limit: fields.limit.value,
   };
+}
+
+const isFiltered = (asked) => Boolean(asked.key || asked.value || asked.header);
+
+// Consumers with read_committed get neither aborted records nor markers, so these are counted apart.
+function amount(messages) {
+  const aborted = messages.filter((one) => one.aborted).length;
+  const markers = messages.filter((one) => one.marker).length;
+  const others = [aborted > 0 && count(aborted, "aborted record"), markers > 0 && count(markers, "marker")];
+  return [count(messages.length - aborted - markers, "message"), ...others].filter(Boolean).join(" and ");
 }
 
 // What a reading has found so far, in words.
 function summary({ asked, messages, searched, answer, undecoded }) {
-  const found = count(messages.length, "message");
+  const found = amount(messages);
   if (answer.throttle_ms > 0 && !answer.complete) {
     return `${found}. Your quota is used up for ${Math.ceil(answer.throttle_ms / 1000)} s.`;
   }
-  if (!asked.key && !asked.value) {
+  if (!isFiltered(asked)) {
     if (!answer.complete) return `${found}. Not all partitions were read yet.`;
     return messages.length > 0 ? `${found}.` : "There are no messages here.";
   }
   const all = searched + answer.unread;
-  const scope = answer.unread > 0 ? `${number(searched)} of ${count(all, "record")}` : count(all, "record");
+  const scope = answer.unread > 0 ? `${number(searched)} of ${count(all, "offset")}` : count(all, "offset");
   const hint = answer.unread > 0 && !answer.cursor ? " Choose a partition to search further." : "";
   const raw = undecoded ? " Some records couldn't be decoded, and were searched only as bytes." : "";
-  return `${messages.length > 0 ? found : "No match"} in ${scope}.${raw}${hint}`;
+  const later = answer.withheld ? " Further matches wait until the other partitions are read that far." : "";
+  return `${messages.length > 0 || answer.withheld ? found : "No match"} in ${scope}.${later}${raw}${hint}`;
 }
 
 export function messagesView({ topic, isShown }) {
+  // The topic's partitions aren't known yet.
+  const chosen = /[?&]partition=(\d+)/.exec(location.hash)?.[1];
   const fields = {
     from: select("from", FROM, "newest"),
     offset: h("input", { name: "offset", type: "number", min: 0, value: 0 }),
     time: h("input", { name: "time", type: "datetime-local", step: 1 }),
-    partition: select("partition", [["", "All"]], ""),
+    partition: select("partition", [["", "All"], ...chosen ? [[chosen, chosen]] : []], ""),
     key: h("input", { name: "key", type: "search", placeholder: "Any" }),
     value: h("input", { name: "value", type: "search", placeholder: "Any" }),
+    header: h("input", { name: "header", type: "search", placeholder: "name=value" }),
     limit: select("limit", [["20", "20"], ["50", "50"], ["200", "200"], ["500", "500"]], "50"),
     format: select("format", FORMATS, "auto"),
     wholeKey: h("input", { name: "whole-key", type: "checkbox" }),
     live: h("input", { name: "live", type: "checkbox" }),
   };
+  keepInAddress(fields);
   const offset = labelled("Offset", fields.offset);
   const when = labelled(TIME_LABEL, fields.time);
   const list = h("div", { class: "messages" });
@@ -183,6 +199,7 @@ export function messagesView({ topic, isShown }) {
   } }, "Stop");
   const more = h("button", { type: "button", class: "small", hidden: true, onclick: () => {
     fields.live.checked = false;
+    fields.live.dispatchEvent(new Event("input"));
     proceed(current);
   } }, "Continue");
   // The latest reading. Answers to earlier ones are ignored.
@@ -204,11 +221,19 @@ export function messagesView({ topic, isShown }) {
     list.replaceChildren(...(entries.size > 0 ? [head] : []), ...entries.values());
   }
 
+  function show(reading) {
+    const { asked, answer, searched } = reading;
+    draw();
+    setText(status, answer.problem ?? summary(reading));
+    progress.value = searched / Math.max(1, searched + answer.unread);
+    progress.hidden = !isFiltered(asked) || answer.unread === 0;
+  }
+
   // Follows the cursors until there are enough further messages.
   async function proceed(reading) {
     clearTimeout(timer);
     const { asked } = reading;
-    const isSearch = Boolean(asked.key || asked.value);
+    const isSearch = isFiltered(asked);
     let missing = Number(asked.limit);
     reading.until = performance.now() + SEARCH_MS;
     [more.hidden, stop.hidden] = [true, !isSearch || fields.live.checked];
@@ -220,14 +245,15 @@ export function messagesView({ topic, isShown }) {
         reading.messages.push(...answer.messages);
         Object.assign(reading, { answer, searched: reading.searched + answer.searched });
         reading.undecoded ||= answer.undecoded;
-        draw();
-        setText(status, answer.problem ?? summary(reading));
-        progress.value = reading.searched / Math.max(1, reading.searched + answer.unread);
-        progress.hidden = !isSearch || answer.unread === 0;
-      } while (isSearch && missing > 0 && reading.answer.cursor && !reading.answer.problem && !fields.live.checked &&
-        !reading.answer.throttle_ms && isShown() && performance.now() < reading.until);
+        // A live list stays as it is until the next one is whole.
+        if (!fields.live.checked) show(reading);
+      } while ((isSearch && !fields.live.checked || reading.answer.withheld) && missing > 0 && reading.answer.cursor &&
+        !reading.answer.problem && !reading.answer.throttle_ms && isShown() && performance.now() < reading.until);
+      show(reading);
     } catch (error) {
       if (reading !== current) return;
+      // The list must not keep the messages of other filters.
+      if (!fields.live.checked) draw();
       setText(status, error.message);
     }
     [more.hidden, stop.hidden] = [!reading.answer?.cursor, true];
@@ -248,7 +274,7 @@ export function messagesView({ topic, isShown }) {
     when.hidden = fields.from.value !== "time";
     withParameters((asked) => {
       current = { asked, messages: [], searched: 0, answer: null };
-      if ((asked.key || asked.value) && !fields.live.checked) setText(status, "Searching");
+      if (isFiltered(asked) && !fields.live.checked) setText(status, "Searching");
       proceed(current);
     });
   }
@@ -259,7 +285,7 @@ export function messagesView({ topic, isShown }) {
   } }, labelled("Read", fields.from), offset, when, labelled("Partition", fields.partition),
   labelled("At most", fields.limit), labelled("Key contains", fields.key),
   h("label", { class: "check" }, fields.wholeKey, "Whole key"), labelled("Value contains", fields.value),
-  labelled("Show as", fields.format), h("label", { class: "check" }, fields.live, "Live"),
+  labelled("Header", fields.header), labelled("Show as", fields.format), h("label", { class: "check" }, fields.live, "Live"),
   h("button", { type: "submit" }, "Read"),
   h("button", { type: "button", onclick: () => withParameters(exportMessages) }, "Export"));
   for (const name of ["from", "partition", "limit", "wholeKey", "live"]) fields[name].addEventListener("change", read);
@@ -269,8 +295,7 @@ export function messagesView({ topic, isShown }) {
   const setPartitions = (partitions) => {
     if (partitions.length === known) return;
     known = partitions.length;
-    const chosen = fields.partition.value;
-    const option = (id) => h("option", { value: id, selected: String(id) === chosen }, id);
+    const option = (id) => h("option", { value: id, selected: String(id) === fields.partition.value }, id);
     fields.partition.replaceChildren(h("option", { value: "" }, "All"), ...partitions.map(option));
   };
   read();

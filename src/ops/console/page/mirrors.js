@@ -36,7 +36,6 @@ const FINDINGS = [
 export function mirrorsPage({ isShown, report }) {
   const topics = table({
     label: "Mirrored topics", columns: TOPICS, key: (row) => row.topic, sort: "behind", descending: true,
-    empty: "Loading",
   });
   const findings = table({
     label: "Findings of mirrors", columns: FINDINGS, key: (row) => `${row.mirror} ${row.subject} ${row.text}`,

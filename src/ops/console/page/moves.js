@@ -37,7 +37,7 @@ export function movesPage({ isShown, report }) {
     list.update(moves);
     setText(hidden, moving > moves.length ? `${number(moving - moves.length)} more aren't shown.` : "");
   };
-  const list = table({ label: "Moves", columns: COLUMNS(load), key: name, sort: "name", empty: "Loading" });
+  const list = table({ label: "Moves", columns: COLUMNS(load), key: name, sort: "name" });
   repeat(load, isShown, report, 5000);
   return h("div", {}, h("h1", {}, "Moves"),
     h("p", { class: "facts" }, "A move ends when the partition's new replicas are in sync."),

@@ -70,7 +70,7 @@ export function quotasPage({ isShown, report }) {
     list.update(entries);
   };
   const list = table({
-    label: "Quotas", columns: COLUMNS(load), key: (row) => JSON.stringify(row.entity), sort: "who", empty: "Loading",
+    label: "Quotas", columns: COLUMNS(load), key: (row) => JSON.stringify(row.entity), sort: "who",
   });
   repeat(load, isShown, report, 10_000);
   return h("div", {},

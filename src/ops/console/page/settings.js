@@ -1,10 +1,11 @@
 // The settings of a topic or a broker, with a search.
-import { badge, h, NOTHING } from "./dom.js";
+import { badge, h, NOTHING, pending } from "./dom.js";
 
 // Without `change`, the settings can only be read.
 export function settingsView(change) {
   const filter = h("input", { type: "search", placeholder: "Search settings", "aria-label": "Search settings" });
   const list = h("dl", { class: "settings" });
+  const status = h("p", { class: "empty" }, pending());
   let settings = [];
   const entry = (setting) => h("div", { class: setting.set ? "set" : "" },
     h("dt", {}, h("code", {}, setting.name), setting.set && badge("set here")),
@@ -23,7 +24,8 @@ export function settingsView(change) {
     const sorted = next.toSorted((a, b) => b.set - a.set || a.name.localeCompare(b.name));
     if (JSON.stringify(sorted) === JSON.stringify(settings)) return;
     settings = sorted;
+    status.remove();
     draw();
   };
-  return { element: h("div", {}, h("div", { class: "tools" }, filter), list), update };
+  return { element: h("div", {}, h("div", { class: "tools" }, filter), status, list), update };
 }

@@ -1,8 +1,8 @@
 // One topic: its messages, partitions and settings.
 import { changeSetting, deleteTopic, produce } from "./changes.js";
 import { trafficCharts } from "./chart.js";
-import { get, repeat } from "./data.js";
-import { bytes, count, h, number, setText, table } from "./dom.js";
+import { get, groupsOf, repeat } from "./data.js";
+import { bytes, count, h, number, pending, setText, table } from "./dom.js";
 import { messagesView } from "./messages.js";
 import { settingsView } from "./settings.js";
 import { heldNotice } from "./transactions.js";
@@ -61,7 +61,7 @@ const PARTITIONS = [
 
 export function topicPage({ words, isShown, report }) {
   const [, name, view = "messages"] = words;
-  const facts = h("p", { class: "facts" }, "Loading");
+  const facts = h("p", { class: "facts" }, pending());
   const readers = h("p", { class: "facts" });
   const charts = trafficCharts({ topic: name, isShown });
   const held = heldNotice();
@@ -103,8 +103,7 @@ export function topicPage({ words, isShown, report }) {
 
   repeat(load, isShown, report, 5000);
   repeat(async () => {
-    const { groups, partial } = await get("lag");
-    const names = Object.keys(groups).filter((group) => groups[group].topics.includes(name));
+    const { names, partial } = await groupsOf(name);
     const links = names.flatMap((group, nth) => [
       nth > 0 && ", ", h("a", { href: `#/group/${encodeURIComponent(group)}` }, group),
     ]);

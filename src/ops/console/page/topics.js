@@ -1,7 +1,7 @@
 // All topics, with a search.
 import { createTopic } from "./changes.js";
-import { BYTES_IN, BYTES_OUT, get, RECORDS_IN, repeat, watchTraffic } from "./data.js";
-import { bounded, byteRate, bytes, count, h, number, rate, setText, table } from "./dom.js";
+import { BYTES_IN, BYTES_OUT, get, noneOr, RECORDS_IN, repeat, watchTraffic } from "./data.js";
+import { bounded, byteRate, bytes, count, h, keepInAddress, number, rate, setText, table } from "./dom.js";
 
 const topicState = (topic) => {
   if (topic.error) return topic.error;
@@ -53,40 +53,29 @@ const COLUMNS = [
   },
 ];
 
-// What was searched for stays when the user comes back from a topic.
-const wanted = { text: "", internal: false };
-
 export function topicsPage({ isShown, report }) {
-  let [topics, traffic] = [null, {}];
+  let [topics, traffic, none] = [null, {}, ""];
   const shown = h("p", { class: "facts", role: "status" });
-  const list = table({ label: "Topics", columns: COLUMNS, key: (row) => row.name, sort: "name", empty: "Loading" });
+  const list = table({ label: "Topics", columns: COLUMNS, key: (row) => row.name, sort: "name" });
   const search = h("input", {
-    type: "search", name: "search", placeholder: "Search topics", "aria-label": "Search topics", value: wanted.text,
-    oninput: () => {
-      wanted.text = search.value;
-      update();
-    },
+    type: "search", name: "search", placeholder: "Search topics", "aria-label": "Search topics", oninput: update,
   });
-  const internal = h("input", {
-    type: "checkbox", name: "internal", checked: wanted.internal,
-    onchange: () => {
-      wanted.internal = internal.checked;
-      update();
-    },
-  });
+  const internal = h("input", { type: "checkbox", name: "internal", onchange: update });
+  keepInAddress({ search, internal });
 
   function update() {
     if (!topics) return;
-    const text = wanted.text.toLowerCase();
-    const visible = topics.filter((topic) => wanted.internal || !topic.internal);
+    const text = search.value.toLowerCase();
+    const visible = topics.filter((topic) => internal.checked || !topic.internal);
     const found = visible.filter((topic) => topic.name.toLowerCase().includes(text));
     const total = count(visible.length, "topic");
     setText(shown, text ? `${number(found.length)} of ${total}` : total);
-    list.setEmpty(text ? "No topic has this in its name." : "There are no topics yet. Create the first one.");
+    list.setEmpty(text ? "No topic has this in its name." : none);
     list.update(found.map((topic) => ({ ...traffic[topic.name], ...topic })));
   }
 
   const load = async () => {
+    none = await noneOr("topic", "There are no topics yet. Create the first one.");
     ({ topics } = await get("topics"));
     update();
   };

@@ -68,14 +68,14 @@ export function transactionsPage({ isShown, report }) {
   const hidden = h("p", { class: "facts" });
   const load = async () => {
     const { transactions, open, problem } = await get("transactions");
-    list.setEmpty(open > 0 ? "All open transactions are only seconds old." : "No transaction is open.");
+    const none = open > 0 ? "All open transactions are only seconds old." : "No transaction is open.";
+    list.setEmpty(problem ? "No open transaction is known." : none);
     list.update(transactions);
     setText(hidden, open > transactions.length ? `${count(open - transactions.length, "other")} not shown.` : "");
     if (problem) throw new Error(`Transactions may be missing: ${problem}`);
   };
   const list = table({
     label: "Transactions", columns: COLUMNS(load), key: (row) => row.id, sort: "open", descending: true,
-    empty: "Loading",
   });
   repeat(load, isShown, report, 5000);
   return h("div", {}, h("h1", {}, "Transactions"),
