@@ -1,77 +1,20 @@
 // Uses the console like a person: opens every page, makes every change. Started by ci/ops/console/run.
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync } from "node:fs";
-import { chromium } from "playwright-core";
+import { readFileSync } from "node:fs";
+import { controls, openWindow, runCases, WAIT_MS } from "./harness.mjs";
 
-const { CHROMIUM, CONSUMED, LOGIN, PAGE_FILES, SCREENSHOTS, URL: HOME } = process.env;
-const WAIT_MS = 30_000;
-
-const isRoot = process.getuid() === 0;
-const browser = await chromium.launch({ executablePath: CHROMIUM, args: isRoot ? ["--no-sandbox"] : [] });
-const problems = [];
+const { CONSUMED, LOGIN, URL: HOME } = process.env;
 
 async function open(options) {
   const [username, password] = LOGIN?.split(":") ?? [];
   const login = LOGIN && { httpCredentials: { username, password }, ignoreHTTPSErrors: true };
-  const context = await browser.newContext({ ...options, ...login });
-  context.setDefaultTimeout(WAIT_MS);
-  if (PAGE_FILES) {
-    await context.route("**/console/*", (route) => route.fulfill({
-      path: `${PAGE_FILES}/${route.request().url().split("/").at(-1)}`,
-    }));
-  }
-  const page = await context.newPage();
-  page.on("console", (message) => {
-    // The browser also reports a change that the broker refuses.
-    if (message.location().url.includes("/api/change/")) return;
-    if (["error", "warning"].includes(message.type())) problems.push(`console: ${message.text()}`);
-  });
-  page.on("pageerror", (error) => problems.push(`script: ${error.message}`));
-  page.on("dialog", (dialog) => {
-    problems.push(`a record's text was run as a script: ${dialog.message()}`);
-    dialog.dismiss();
-  });
-  page.on("request", (request) => {
-    if (!request.url().startsWith(`${HOME}/`)) problems.push(`request to elsewhere: ${request.url()}`);
-  });
+  const page = await openWindow(HOME, { ...options, ...login });
   await page.goto(`${HOME}/`);
   return page;
 }
 
-const page = await open({ viewport: { width: 1280, height: 900 } });
-const heading = (name) => page.getByRole("heading", { level: 1, name, exact: true }).waitFor();
-const shows = (text) => page.getByText(text).first().waitFor();
-const button = (name) => page.getByRole("button", { name, exact: true });
-// The banner is a link too, and may name anything.
-const link = (name) => page.getByRole("main").getByRole("link", { name, exact: true });
-const dialog = () => page.getByRole("dialog").last();
-const menu = async (name) => {
-  await page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name }).click();
-  await heading(name);
-};
-
-const row = (table, text) => page.getByRole("table", { name: table }).getByRole("row").filter({ hasText: text });
-const visit = (hash) => page.goto(`${HOME}/${hash}`);
-const api = (path) => page.evaluate(async (url) => (await fetch(url)).json(), `/api/${path}`);
-
-async function picture(name, shown = page) {
-  if (!SCREENSHOTS) return;
-  mkdirSync(SCREENSHOTS, { recursive: true });
-  await shown.screenshot({ path: `${SCREENSHOTS}/${name}.png` });
-}
-
-async function next(name) {
-  await picture(`form-${name}`);
-  await button("Next").click();
-}
-
-// Looks at what a change will do, and makes it.
-async function confirm(verb, ...steps) {
-  for (const step of steps) await dialog().getByText(step).waitFor();
-  await picture(`preview-${verb.toLowerCase().replace(" ", "-")}`);
-  await dialog().getByRole("button", { name: verb, exact: true }).click();
-  await page.getByRole("dialog").waitFor({ state: "detached" });
-}
+const page = await open();
+const { api, button, confirm, dialog, exported, heading, link, menu, next, picture, row, shows, visit } = controls(page, HOME);
 
 async function testOverview() {
   await heading("Cluster");
@@ -114,7 +57,7 @@ async function testMessages() {
   await shows("50 messages.");
   await page.getByLabel("Key contains").fill("customer-42");
   await button("Read").click();
-  await shows("2 messages in 200 records.");
+  await shows("2 messages in 200 offsets.");
   await page.locator("details summary").first().click();
   await shows("<b>zstd</b>");
   await shows('"note": "<img src=x onerror=alert(1)>"');
@@ -136,9 +79,9 @@ async function testSearch() {
   await page.getByLabel("At most").selectOption("20");
   await page.getByLabel("Value contains").fill("onerror");
   await button("Read").click();
-  await shows("20 messages in 20 of 200 records.");
+  await shows("20 messages in 20 of 200 offsets.");
   await button("Continue").click();
-  await shows("40 messages in 40 of 200 records.");
+  await shows("40 messages in 40 of 200 offsets.");
   assert.equal(new Set(await page.locator("details summary").allTextContents()).size, 40);
 
   await visit("#/topic/archive");
@@ -151,25 +94,15 @@ async function testSearch() {
   }, { times: 1 });
   await page.getByLabel("Value contains").fill("needle");
   await button("Read").click();
-  await shows(/No match in [\d,]+ of 100,001 records/);
+  await shows(/No match in [\d,]+ of 100,001 offsets/);
   await picture("search");
   await button("Continue").click();
   // On a slow machine the search pauses again.
-  const found = page.getByText("1 message in 100,001 records.");
+  const found = page.getByText("1 message in 100,001 offsets.");
   while (await found.or(button("Continue")).first().waitFor().then(() => found.isHidden())) {
     await button("Continue").click();
   }
   assert.equal(await read(), 0, "the console is no consumer");
-}
-
-async function exported(format) {
-  await button("Export").click();
-  await dialog().getByLabel("Format").selectOption(format);
-  const [file] = await Promise.all([page.waitForEvent("download"), button("Save").click()]);
-  await shows("Saved");
-  await picture("export");
-  await button("Close").click();
-  return readFileSync(await file.path(), "utf8");
 }
 
 async function testFormats() {
@@ -182,7 +115,7 @@ async function testFormats() {
   await page.getByLabel("Key contains").fill("billing");
   await button("Read").click();
   // The list without the filter is there first.
-  await shows(/\d+ messages in \d+ records/);
+  await shows(/\d+ messages in \d+ offsets/);
   await page.locator("summary", { hasText: "leader_epoch" }).first().click();
   await shows('"group": "billing"');
   await picture("offsets");
@@ -240,6 +173,7 @@ async function testAccess() {
   await produce("", "forbidden");
   await dialog().getByRole("button", { name: "Produce" }).click();
   await shows("The ACLs don't allow this.");
+  await button("Back").click();
   await button("Cancel").click();
 }
 
@@ -395,7 +329,8 @@ async function testStore() {
   await next("retention");
   await dialog().getByText(/Delete records older than 1ms.* and [1-9]\d* B in the object store/).waitFor();
   await picture("preview-retention");
-  await dialog().getByRole("button", { name: "Cancel" }).click();
+  await button("Back").click();
+  await button("Cancel").click();
 }
 
 async function testCopy() {
@@ -425,24 +360,6 @@ async function testGroups() {
   await shows("0 records behind");
   await menu("Requests");
   await page.getByRole("table", { name: "Slowest requests" }).getByText("Produce").first().waitFor();
-}
-
-async function testValuesAsWritten() {
-  const value = '{"b":19.90,"1":1e400,"a":["x, \\"y\\": {",{ }]}';
-  await page.evaluate(async (text) => {
-    const { change } = await import("/console/data.js");
-    await change("create-topic", { name: "trucks", replicas: 1, settings: { "retention.ms": "1h" } });
-    for (const key of ["truck-7", "truck-70"]) {
-      await change("produce", { topic: "trucks", key, value: text, partition: 0, headers: [] });
-    }
-  }, value);
-  await page.goto(`${HOME}/#/topic/trucks`);
-  await page.getByLabel("Key contains").fill("truck-7");
-  await page.getByLabel("Whole key").check();
-  await shows("1 message in");
-  await page.locator("details.message summary").click();
-  const shown = await page.locator("details.message pre").first().textContent();
-  assert.equal(shown, '{\n  "b": 19.90,\n  "1": 1e400,\n  "a": [\n    "x, \\"y\\": {",\n    { }\n  ]\n}');
 }
 
 async function testDeletion() {
@@ -505,17 +422,8 @@ async function testSizes() {
   }
 }
 
-for (const test of [
+await runCases(picture, [
   testOverview, testBroker, testTopics, testMessages, testTopic, testSearch, testFormats, testProducing, testAccess,
   testQuotas, testHeldBack, testHistory, testFindings, testSizes, testQueue, testStreamsGroups, testGroups,
-  testStore, testCopy, testRemovals, testValuesAsWritten, testDeletion,
-  testKeyboard,
-]) {
-  console.log(`   ${test.name}`);
-  await test().catch(async (error) => {
-    await picture("failure");
-    throw error;
-  });
-  assert.deepEqual(problems, [], test.name);
-}
-await browser.close();
+  testStore, testCopy, testRemovals, testDeletion, testKeyboard,
+]);

@@ -1,43 +1,144 @@
-// Uses the console as a user with Read on one topic. Started by ci/ops/console/run.
+// Uses the console of a broker with users and ACLs. Started by ci/ops/console/run.
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import { chromium } from "playwright-core";
+import { generateKeyPairSync, sign } from "node:crypto";
+import { writeFileSync } from "node:fs";
+import { commands, controls, launch, openWindow, PORT, runCases, until } from "./harness.mjs";
 
-const { CHROMIUM, URL: HOME } = process.env;
-const browser = await chromium.launch({ executablePath: CHROMIUM, args: process.getuid() === 0 ? ["--no-sandbox"] : [] });
-const page = await browser.newPage();
-const [problems, answers] = [[], []];
-page.on("pageerror", (error) => problems.push(error.message));
-page.on("response", (response) => answers.push(response.text().catch(() => "")));
-const button = (name) => page.getByRole("button", { name, exact: true });
-
-// The browser itself keeps this password, as it does after its dialog.
-await page.goto(`${HOME.replace("//", "//alice:secret@")}/console/icon.svg`);
-await page.goto(`${HOME}/`);
-await page.getByRole("banner").getByText("alice").waitFor();
-
-console.log("   finds and exports");
-await page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name: "Topics" }).click();
-await page.getByRole("main").getByRole("link", { name: "orders", exact: true }).click();
-await page.getByLabel("Value contains").fill("second");
-await button("Read").click();
-await page.getByText("second order").first().waitFor();
-await button("Export").click();
-const [file] = await Promise.all([page.waitForEvent("download"), button("Save").click()]);
-assert.equal(JSON.parse(readFileSync(await file.path(), "utf8")).value, "second order");
-await button("Close").click();
-
-console.log("   sees no other name");
-for (const name of ["", "broker/1", "broker/1/replicas", "topics", "groups", "transactions", "moves", "mirrors", "access",
-  "quotas", "requests", "findings"]) {
-  await page.goto(`${HOME}/#/${name}`);
-  await page.waitForTimeout(700);
+const HOME = `http://127.0.0.1:${PORT + 29}`;
+const keys = generateKeyPairSync("rsa", { modulusLength: 2048 });
+const KEYS = `${process.env.WORK}/keys.json`;
+writeFileSync(KEYS, JSON.stringify({ keys: [{ ...keys.publicKey.export({ format: "jwk" }), kid: "k", alg: "RS256" }] }));
+const broker = await launch("broker", "secured", PORT + 9, [HOME], [
+  "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT", "sasl.enabled.mechanisms=PLAIN,OAUTHBEARER",
+  `sasl.oauthbearer.jwks.endpoint.url=file://${KEYS}`, `org.apache.kafka.sasl.oauthbearer.allowed.urls=file://${KEYS}`,
+  "sasl.oauthbearer.expected.issuer=login", "sasl.oauthbearer.expected.audience=ringlog",
+  "initial.users=admin:secret,alice:secret,monitor:secret,newcomer:secret", "super.users=User:admin",
+  `admin.listen=127.0.0.1:${PORT + 29}`, "shards=1",
+]);
+const ringlog = commands(`--bootstrap 127.0.0.1:${PORT + 9} -X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN ` +
+  "-X sasl.username=admin -X sasl.password=secret");
+for (const topic of ["orders", "foreign-topic"]) {
+  ringlog(`topic create ${topic}`);
+  ringlog(`produce ${topic}`, "first order\nsecond order\n");
+  ringlog(`group reset foreign-group --topic ${topic} --to earliest`);
 }
-assert.deepEqual((await Promise.all(answers)).filter((text) => text.includes("foreign")), []);
+ringlog("acl add --user alice --operation read --topic orders");
+ringlog("acl add --user monitor --operation read --topic orders");
+ringlog("acl add --user monitor --operation describe --cluster");
+ringlog("acl add --user newcomer --operation read --topic planned");
 
-console.log("   signs out");
-await button("Sign out").click();
-await page.getByText("Signed out.").waitFor();
-assert.equal(await page.goto(`${HOME}/api/topics`).then((it) => it.status(), () => 401), 401);
-assert.deepEqual(problems, []);
-await browser.close();
+let page = null;
+
+// The browser itself keeps the password, as it does after its dialog.
+async function logIn(user) {
+  await page?.context().close();
+  page = await openWindow(HOME, { mayFail: true });
+  await page.goto(`${HOME.replace("//", `//${user}:secret@`)}/api/me`);
+  await page.goto(`${HOME}/`);
+  await page.getByRole("banner").getByText(user).waitFor();
+  return controls(page, HOME);
+}
+
+async function testConsoleForOneTopic() {
+  const { button, exported, link, menu, shows } = await logIn("alice");
+  await menu("Topics");
+  await link("orders").click();
+  await page.getByLabel("Value contains").fill("second");
+  await button("Read").click();
+  await shows("1 message in 2 offsets.");
+  assert.equal(JSON.parse(await exported("jsonl")).value, "second order");
+  await button("Sign out").click();
+  await shows("Signed out.");
+  assert.equal(await page.goto(`${HOME}/api/topics`).then((it) => it.status(), () => 401), 401);
+}
+
+// Each page also comes to an end: with its data, or with a refusal.
+async function testForeignNames() {
+  const headers = { authorization: `Basic ${btoa("admin:secret")}` };
+  await until("the foreign group has a lag", async () =>
+    (await (await fetch(`${HOME}/api/lag`, { headers })).text()).includes("foreign-group"));
+  for (const path of ["/api/traffic", "/api/lag", "/metrics"]) assert.equal((await fetch(HOME + path)).status, 401, path);
+  for (const user of ["alice", "monitor"]) {
+    const { visit } = await logIn(user);
+    const answers = [];
+    page.on("response", (response) => answers.push(response.text().catch(() => "")));
+    for (const name of ["topics", "", "broker/1", "broker/1/replicas", "topic/orders", "groups", "transactions", "moves",
+      "mirrors", "access", "quotas", "requests", "findings"]) {
+      await visit(`#/${name}`);
+      await page.waitForTimeout(300);
+      await page.getByText("Loading").first().waitFor({ state: "hidden" });
+    }
+    const texts = await Promise.all(answers);
+    assert.deepEqual(texts.filter((text) => text.includes("foreign")), [], user);
+    assert.ok(texts.some((text) => text.includes("orders")), user);
+  }
+}
+
+async function testHiddenIsNotAbsent() {
+  const { menu, picture, shows, visit } = await logIn("newcomer");
+  await menu("Topics");
+  await shows("There is no topic that the ACLs let you see.");
+  await menu("Groups");
+  await shows("There is no group that the ACLs let you see.");
+  await visit("#/access");
+  await shows("The ACLs don't allow this.");
+  await shows("Not loaded");
+  await picture("refused");
+  await visit("#/findings");
+  await shows("The findings aren't known");
+}
+
+async function testEntriesThatCannotMatch() {
+  const { button, confirm, dialog, menu, row, shows } = await logIn("admin");
+  await menu("Access");
+  const deny = async (principal, name, host) => {
+    await dialog().getByLabel("Principal").fill(principal);
+    await dialog().getByLabel("Name", { exact: true }).fill(name);
+    await dialog().getByLabel("From host").fill(host);
+    await dialog().getByLabel("Permission").selectOption("DENY");
+    await dialog().getByLabel("Read", { exact: true }).check();
+    await button("Next").click();
+  };
+  await button("Add ACLs").click();
+  await deny("User:bob", "secret-*", "*");
+  await shows("secret-* is no pattern");
+  await deny("User:bob", "orders", "localhost");
+  await shows("the host must be an IP address");
+  for (const principal of ["User:bob ", "User: bob"]) {
+    await deny(principal, "orders", "*");
+    await shows("deny User:bob READ on the topic orders, from any host");
+    await button("Back").click();
+  }
+  await deny("user:bob", "orders ", "*");
+  await confirm("Add ACLs", "deny User:bob READ on the topic orders, from any host");
+  const { acls } = await page.evaluate(async () => (await fetch("/api/acls")).json());
+  assert.deepEqual(acls.filter((acl) => acl.permission === "DENY").map((acl) => [acl.principal, acl.name]),
+    [["User:bob", "orders"]]);
+  await menu("Quotas");
+  await button("Add quota").click();
+  await page.locator("input[name=user]").fill("User:bob");
+  await page.getByLabel("Produce, bytes/s").fill("1000");
+  await button("Next").click();
+  await confirm("Set quotas", "of the user bob to 1000");
+  await row("Quotas", "User bob").waitFor();
+}
+
+async function testToken() {
+  const part = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
+  const now = Math.floor(Date.now() / 1000);
+  const claims = { sub: "alice", iss: "login", aud: "ringlog", iat: now, exp: now + 600 };
+  const signed = `${part({ alg: "RS256", kid: "k" })}.${part(claims)}`;
+  const token = `${signed}.${sign("sha256", Buffer.from(signed), keys.privateKey).toString("base64url")}`;
+  await page?.context().close();
+  page = await openWindow(HOME, { extraHTTPHeaders: { authorization: `Bearer ${token}` } });
+  const { button, shows, visit } = controls(page, HOME);
+  await visit("#/topic/orders");
+  await shows("second order");
+  await page.getByRole("banner").getByText("alice").waitFor();
+  assert.equal(await button("Sign out").count(), 0, "the page can't take back a token");
+}
+
+await runCases((name) => controls(page, HOME).picture(name), [
+  testConsoleForOneTopic, testForeignNames, testHiddenIsNotAbsent, testEntriesThatCannotMatch, testToken,
+]);
+await broker.stop();
