@@ -4,7 +4,7 @@ use super::certificates::{self, CertificateEnds, Certificates, PeerCertificates}
 use arc_swap::ArcSwap;
 use ringlog_conf::BrokerConf;
 use ringlog_rt::{
-    ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig, listen_address,
+    ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig, listen_addresses,
 };
 use ringlog_shard::Shard;
 use std::sync::Arc;
@@ -81,11 +81,11 @@ fn bind(
     kind: &ListenerKind,
     tls: Option<TlsConfig>,
 ) -> Result<Listeners, String> {
-    let address = listen_address(key, address)?;
+    let addresses = listen_addresses(key, address)?;
     let mut tries = BIND_TRIES;
     loop {
         tries -= 1;
-        match Listeners::bind(address, shards, kind.clone(), tls.clone()) {
+        match Listeners::bind(&addresses, shards, kind.clone(), tls.clone()) {
             Ok(listeners) => return Ok(listeners),
             Err(error) if error.error.kind() == std::io::ErrorKind::AddrInUse && tries > 0 => {
                 std::thread::sleep(BIND_PAUSE);

@@ -10,7 +10,7 @@ use ringlog_http::{AdminServer, Audience, LocalPeers, Page, PageRequest, Route};
 use ringlog_metrics::activity::ACTIVITY_PAGE;
 use ringlog_metrics::{Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
-use ringlog_rt::{TlsConfig, finish_within, give_way_to_shards, listen_address, spawn_helper};
+use ringlog_rt::{TlsConfig, bind_each, finish_within, give_way_to_shards, listen_addresses, spawn_helper};
 use serde_json::json;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -96,7 +96,7 @@ pub fn serve(
 
 fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> {
     let (key, AdminListen { address, is_default, .. }) = (AdminListen::KEY, listen);
-    match server.listen_tcp(listen_address(key, address)?) {
+    match bind_each(&listen_addresses(key, address)?, |it| server.listen_tcp(it)).map_err(|it| it.error) {
         Ok(bound) => {
             tracing::info!("metrics are at http://{bound}/metrics, and http://{bound} lists other pages")
         }

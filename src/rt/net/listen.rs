@@ -1,4 +1,4 @@
-//! Listeners: one socket per address, and one thread that accepts connections and distributes them among the shards.
+//! Listeners: one socket per address, and one thread that accepts their connections and distributes them among the shards.
 //!
 //! The ring must not hold the listening socket. When a process is killed, the kernel tears its rings down some
 //! milliseconds later and until then would keep completing connections that no process will ever serve (measured: 4 to
@@ -10,6 +10,7 @@ use super::accept_queue::{AcceptEvent, Accepted};
 use super::admission::{Admission, ConnectionLimiter, ConnectionPermit, ListenerId, NotAdmitted};
 use super::connect::shard_of_port;
 use super::dealer::{ShardLoad, deal};
+use super::listen_address::bind_each;
 use super::pacing::PacingOverride;
 use super::stream::{SocketStream, peer_address};
 use super::sys;
@@ -103,7 +104,7 @@ pub enum ListenerKind {
     Peers,
 }
 
-/// The listening socket of one address, shared by the whole process. It is bound before the shards start, so an address
+/// The sockets of one listener, shared by the whole process. They are bound before the shards start, so an address
 /// in use is reported at once, and the port chosen for port 0 is known to all shards.
 #[derive(Clone)]
 pub struct Listeners {
@@ -115,35 +116,32 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the address for `shards` shards. The socket listens once all of them have called `serve`. With `tls`, its
-    /// connections use TLS.
+    /// Binds the addresses, at least one, for `shards` shards. The sockets listen once all shards have called `serve`. With
+    /// `tls`, their connections use TLS.
     ///
     /// # Errors
-    /// The address isn't local, is in use, or requires privileges.
+    /// An address isn't local, is in use, or requires privileges.
     pub fn bind(
-        address: SocketAddr,
+        addresses: &[SocketAddr],
         shards: u16,
         kind: ListenerKind,
         tls: Option<TlsConfig>,
     ) -> Result<Listeners, ListenError> {
-        let failed = |error| ListenError { address, error };
-        let socket = open(address).map_err(failed)?;
-        let bound = socket.local_addr().map_err(failed)?.as_socket().unwrap_or(address);
+        let mut sockets = Vec::new();
+        let bound = bind_each(addresses, |address| {
+            let socket = open(address, &kind)?;
+            let bound = socket.local_addr()?.as_socket().unwrap_or(address);
+            sockets.push((PacingOverride::apply(&socket), socket));
+            Ok(bound)
+        })?;
+        let failed = |error| ListenError { address: bound, error };
         let stop = Arc::new(ThreadWaker::new().map_err(failed)?);
         let ((shard_senders, registered), (tls_sender, tls_updates)) = (channel(), channel());
-        let pacing = PacingOverride::apply(&socket);
         let admission = match kind {
-            ListenerKind::Clients(broker, limits) => {
-                // Accepted sockets inherit the option.
-                socket.set_tcp_keepalive(&KEEPALIVE).map_err(failed)?;
-                Some(Admission::new(broker, limits))
-            }
-            ListenerKind::Peers => {
-                enlarge_send_buffer(&socket).map_err(failed)?;
-                None
-            }
+            ListenerKind::Clients(broker, limits) => Some(Admission::new(broker, limits)),
+            ListenerKind::Peers => None,
         };
-        let accept_loop = AcceptLoop { socket, pacing, stop: Arc::clone(&stop), admission, tls, tls_updates };
+        let accept_loop = AcceptLoop { sockets, stop: Arc::clone(&stop), admission, tls, tls_updates };
         let run = move || {
             let mut senders: Vec<ShardSender> = registered.into_iter().take(usize::from(shards)).collect();
             senders.order_by_key(|it| it.shard);
@@ -153,7 +151,7 @@ impl Listeners {
         Ok(Listeners { shard_senders, tls_updates: tls_sender, stop, address: bound })
     }
 
-    /// The bound address, with the actual port if port 0 was requested.
+    /// The first bound address, with the actual port if port 0 was requested.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.address
@@ -216,11 +214,16 @@ impl Listeners {
 }
 
 /// Binds without SO_REUSEPORT: two brokers that share a port would each get a part of the clients.
-fn open(address: SocketAddr) -> io::Result<Socket> {
+fn open(address: SocketAddr, kind: &ListenerKind) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
     socket.set_nonblocking(true)?;
+    // Accepted sockets inherit the options.
+    match kind {
+        ListenerKind::Clients(..) => socket.set_tcp_keepalive(&KEEPALIVE)?,
+        ListenerKind::Peers => enlarge_send_buffer(&socket)?,
+    }
     Ok(socket)
 }
 
@@ -280,8 +283,7 @@ fn count_failure(world: &RtWorld, error: &io::Error) {
 
 /// State of the accepting thread.
 struct AcceptLoop {
-    socket: Socket,
-    pacing: PacingOverride,
+    sockets: Vec<(PacingOverride, Socket)>,
     stop: Arc<ThreadWaker>,
     /// The connection limits. `None` on the listener for other nodes, which has no limits.
     admission: Option<Admission>,
@@ -295,7 +297,7 @@ impl AcceptLoop {
         if senders.len() < usize::from(shards) {
             return;
         }
-        if let Err(error) = self.socket.listen(BACKLOG) {
+        if let Err(error) = self.sockets.iter().try_for_each(|(_, socket)| socket.listen(BACKLOG)) {
             for sender in senders {
                 let error = io::Error::from_raw_os_error(error.raw_os_error().unwrap_or(0));
                 sender.send(AcceptEvent::ListenFailed(error));
@@ -307,8 +309,11 @@ impl AcceptLoop {
         let descriptor_max = if self.admission.is_some() { client_descriptor_max() } else { i32::MAX };
         let mut next_call_for_room = Instant::now();
         self.stop.arm();
-        while !sys::wait_for_either(self.socket.as_raw_fd(), self.stop.eventfd().as_raw_fd()) {
-            while let Some(accepted) = sys::accept(self.socket.as_raw_fd()) {
+        let descriptors = Vec::from_iter(self.sockets.iter().map(|(_, socket)| socket.as_raw_fd()));
+        while !sys::wait_for_any(&descriptors, self.stop.eventfd().as_raw_fd()) {
+            // The sockets take turns, so that a flood on one keeps no client of another waiting.
+            for (pacing, listener) in &self.sockets {
+                let Some(accepted) = sys::accept(listener.as_raw_fd()) else { continue };
                 // A client can't be kept waiting once the file descriptors have run out, so unauthenticated clients are
                 // disconnected before that happens.
                 let is_short = |socket: &OwnedFd| socket.as_raw_fd() > descriptor_max / 8 * 7;
@@ -326,7 +331,7 @@ impl AcceptLoop {
                         let permit =
                             self.admission.as_mut().map(|it| admit(it, &socket, senders, &self.stop));
                         let Ok(permit) = permit.transpose() else { continue };
-                        self.pacing.restore_unless_loopback(&socket);
+                        pacing.restore_unless_loopback(&socket);
                         self.tls = self.tls_updates.try_iter().last().or(self.tls);
                         let (shard, seat) =
                             permit.as_ref().map(|_| deal(&loads, senders[0].connections_max, next)).unzip();

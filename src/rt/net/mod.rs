@@ -41,7 +41,7 @@ mod writer;
 pub use admission::ConnectionLimiter;
 pub use https::{FetchLimits, HttpClient, get_https, http_tls};
 pub use listen::{ListenError, ListenerKind, Listeners};
-pub use listen_address::listen_address;
+pub use listen_address::{bind_each, listen_addresses};
 pub(super) use names::KnownNames;
 pub use reader::SocketReader;
 pub use stream::SocketStream;

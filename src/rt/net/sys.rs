@@ -122,13 +122,13 @@ pub(super) fn accept(listener: RawFd) -> Option<io::Result<OwnedFd>> {
     Some(Ok(unsafe { OwnedFd::from_raw_fd(fd) }))
 }
 
-/// Blocks until one of the descriptors is readable; true if the second one is.
-pub(super) fn wait_for_either(first: RawFd, second: RawFd) -> bool {
-    let descriptor = |fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-    let mut descriptors = [descriptor(first), descriptor(second)];
-    // SAFETY: the call reads and writes the two entries of the array. If it is interrupted, `revents` stays zero.
-    unsafe { libc::poll(descriptors.as_mut_ptr(), 2, -1) };
-    descriptors[1].revents != 0
+/// Blocks until one of the sockets or `stop` is readable; true if `stop` is.
+pub(super) fn wait_for_any(sockets: &[RawFd], stop: RawFd) -> bool {
+    let descriptor = |&fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+    let mut descriptors = Vec::from_iter(std::iter::once(&stop).chain(sockets).map(descriptor));
+    // SAFETY: the call reads and writes the entries of the vector. If it is interrupted, `revents` stays zero.
+    unsafe { libc::poll(descriptors.as_mut_ptr(), descriptors.len() as libc::nfds_t, -1) };
+    descriptors[0].revents != 0
 }
 
 /// Blocks until the descriptor is readable or the time is over; true if it is readable.

@@ -77,8 +77,8 @@ impl Server {
         let scratch = Scratch::new(name);
         let mut conf = scratch.conf(1);
         change(&mut conf);
-        let listeners =
-            Listeners::bind("127.0.0.1:0".parse().unwrap(), conf.shards, any_clients(), tls).unwrap();
+        let addresses = ["127.0.0.1:0", "127.0.0.2:0"].map(|it| it.parse().unwrap());
+        let listeners = Listeners::bind(&addresses, conf.shards, any_clients(), tls).unwrap();
         let (address, stop) = (listeners.local_addr(), conf.stop.clone());
         let ((ends, their_ends), (stats, their_stats)) = (channel(), channel());
         let tls_updates = listeners.tls_updates();
@@ -533,6 +533,17 @@ fn at_the_bound_the_user_with_the_most_connections_loses_one() {
 }
 
 #[test]
+fn a_listener_serves_all_its_addresses_on_one_port() {
+    let server = Server::start("net-addresses", |_| {});
+    let first = server.connect();
+    let second = TcpStream::connect(("127.0.0.2", server.address.port())).unwrap();
+    for mut client in [first, second] {
+        client.write_all(&frame(10, 1)).unwrap();
+        assert_echoed(&mut client, &frame(10, 1));
+    }
+}
+
+#[test]
 fn every_shard_accepts_and_a_taken_address_is_refused() {
     let server = Server::start("net-shards", |conf| conf.shards = 2);
     drop(server.connect());
@@ -542,7 +553,7 @@ fn every_shard_accepts_and_a_taken_address_is_refused() {
         client.write_all(&frame(1000, seed)).unwrap();
         assert_echoed(client, &frame(1000, seed));
     }
-    let taken = Listeners::bind(server.address, 1, any_clients(), None).err().unwrap();
+    let taken = Listeners::bind(&[server.address], 1, any_clients(), None).err().unwrap();
     assert!(taken.to_string().contains("another process"), "{taken}");
     let stats = server.end();
     assert_eq!(stats.len(), 2);
