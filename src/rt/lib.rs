@@ -80,7 +80,7 @@ pub use mesh::RtMesh;
 pub use net::{
     ConnectionLimiter, FetchLimits, HttpClient, KeyStore, ListenError, ListenerKind, Listeners, PeerTls,
     PeerTlsSources, SocketReader, SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig,
-    TlsSources, bind_each, get_https, http_tls, listen_addresses,
+    TlsSources, bind_each, call_roll, get_https, http_tls, listen_addresses,
 };
 pub use output::{output_is_closed, print_line};
 pub use patience::finish_within;

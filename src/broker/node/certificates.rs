@@ -246,7 +246,8 @@ impl PeerCertificates {
     /// certificates.
     fn check_clients(&self, listeners: &[Listener]) -> Result<(), String> {
         let Ok((_, Some(nodes))) = &self.key_stores.content else { return Ok(()) };
-        if !self.settings.names.iter().any(|name| name == ANY_NAME) {
+        // While nodes without TLS are accepted, a certificate opens nothing further.
+        if !self.settings.is_required || !self.settings.names.iter().any(|name| name == ANY_NAME) {
             return Ok(());
         }
         for listener in listeners {

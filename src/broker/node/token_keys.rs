@@ -67,6 +67,13 @@ pub(super) fn load(listeners: &[Listener]) -> Result<TokenVerifiers, String> {
                 watched.push((file, verifier.clone()));
                 verifier
             }
+            KeySource::Unsigned => {
+                tracing::warn!(
+                    listener = listener.name,
+                    "anybody can log in with an unsigned token, which only the image for tests allows"
+                );
+                Arc::new(ArcSwap::from_pointee(TokenVerifier::without_keys(settings)))
+            }
         };
         verifiers.insert(listener.name.clone(), verifier);
     }
@@ -84,6 +91,7 @@ pub(super) fn check_files(listener: &Listener) -> Result<(), String> {
             server.trust_store.as_deref().map(ringlog_rt::KeyStore::read_trust_store).transpose().map(drop)
         }
         KeySource::File(path) => KeyFile::read(&listener.name, path, settings.clone()).verifier().map(drop),
+        KeySource::Unsigned => Ok(()),
     };
     checked.map_err(|why| format!("listener {}: {why}", listener.name))
 }

@@ -1,6 +1,7 @@
 //! The layers of the configuration. Later ones win: defaults, measurements of this machine, the profile, the file,
 //! environment variables, flags.
 
+use super::import::RollCall;
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key, nearest};
 use super::listeners::LISTENER_KEYS;
 use super::tokens::OAUTHBEARER;
@@ -63,6 +64,10 @@ pub struct ConfigLayers {
     hints: Vec<String>,
     /// The folders that `find_own_stores` has found.
     pub(super) own_stores: Vec<String>,
+    /// What a container with Kafka's settings must ask its neighbours before it starts.
+    pub roll_call: Option<RollCall>,
+    /// The text that such a container must write to `peer.secret.file` before it starts.
+    pub derived_peer_secret: Option<String>,
 }
 
 /// Omits the values, because some are secret.

@@ -52,7 +52,7 @@ pub use dynamic::{
     LEADER_THROTTLE_KEY,
 };
 pub use explain::{explain, sample};
-pub use import::{Imported, import_properties};
+pub use import::{Container, Imported, RollCall, RollCallPart, import_properties};
 pub use initial::{InitialState, InitialTopic, InitialUser};
 pub use key_stores::{KeyStoreSettings, KeyStoreSource};
 pub use keys::{BROKER_KEYS, ConfigKey, ConfigType, nearest};

@@ -1,13 +1,16 @@
 //! How a listener verifies the bearer tokens of its clients (KIP-768).
 
 use super::key_stores::KeyStoreSettings;
-use super::layers::ConfigLayers;
+use super::layers::{ConfigLayers, ValueSource};
 use std::time::Duration;
 
 /// The mechanism by which clients authenticate with a bearer token.
 pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
 
-const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+pub(super) const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+
+/// The value of `KEYS_URL` for `KeySource::Unsigned`. Only the image for tests can set it.
+pub(super) const UNSIGNED: &str = "unsigned";
 
 /// The setting with the allowed URLs. Kafka reads it as a system property of its JVM.
 const ALLOWED_URLS: &str = "org.apache.kafka.sasl.oauthbearer.allowed.urls";
@@ -18,6 +21,8 @@ pub enum KeySource {
     /// A file, by its path.
     File(String),
     Server(KeyServer),
+    /// There are no keys, and anybody can make a token (`"alg": "none"`), as with Kafka's validator for tests.
+    Unsigned,
 }
 
 /// An authorization server that publishes its keys.
@@ -55,6 +60,9 @@ impl KeySource {
         let url = value(KEYS_URL);
         if let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
             return Ok(KeySource::File(path.to_owned()));
+        }
+        if url == UNSIGNED && layers.value(KEYS_URL) == (UNSIGNED, ValueSource::Image) {
+            return Ok(KeySource::Unsigned);
         }
         if url.is_empty() {
             return Err(format!(

@@ -131,6 +131,7 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
     features::check(&conf)?;
     features::log_missing(&conf);
+    sources::prepare_container(&conf).map_err(|problem| vec![problem])?;
     run_node(conf, log, recent).map_err(|problem| vec![problem])
 }
 

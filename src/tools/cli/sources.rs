@@ -5,7 +5,7 @@
 use crate::args::ConfigFlags;
 use ringlog_commands::VARIABLES;
 use ringlog_commands::pages::DataDirFlags;
-use ringlog_conf::{ConfigLayers, OwnNetwork, ValueSource};
+use ringlog_conf::{BrokerConf, ConfigLayers, Container, OwnNetwork, RollCallPart, ValueSource};
 use ringlog_rt::{check_private, finish_within};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -29,15 +29,16 @@ pub(super) fn own_network() -> OwnNetwork {
     OwnNetwork::of(is_in_image(), &|path| std::fs::read_to_string(path).unwrap_or_default())
 }
 
-fn add_environment(layers: &mut ConfigLayers) {
+fn add_environment(layers: &mut ConfigLayers, is_for_tests: bool) {
     let is_setting = |name: &str| !VARIABLES.contains(&name) && name != IMAGE_VARIABLE;
     let texts = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
     let mut variables: Vec<(String, String)> = texts.filter(|(name, _)| is_setting(name)).collect();
     if is_in_image() {
-        let read = |path: &str| ringlog_rt::read_text(path).map_err(|error| error.to_string());
-        layers.add_kafka_variables(&variables, &host_name(), &read);
-        if matches!(layers.value("data.dir").1, ValueSource::Environment(_)) {
+        let (host, read, before) =
+            (&host_name(), &|path: &str| ringlog_rt::read_text(path), layers.value("data.dir").1);
+        layers.add_kafka_settings(Container { variables: &variables, host, is_for_tests, read });
+        if layers.value("data.dir").1 != before {
             variables.retain(|(name, value)| (name.as_str(), value.as_str()) != IMAGE_DATA_DIR);
         }
     } else if let Some((name, _)) =
@@ -56,9 +57,10 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
     let mut layers = ConfigLayers::default();
     if let Some(name) = &flags.profile {
         layers.add_profile(name);
-        if name == "test" && is_in_image() {
-            ringlog_rt::take_public_secrets();
-        }
+    }
+    let is_for_tests = flags.profile.as_deref() == Some("test") && is_in_image();
+    if is_for_tests {
+        ringlog_rt::take_public_secrets();
     }
     if let Some(path) = &flags.config {
         match ringlog_rt::read_text(path) {
@@ -74,7 +76,7 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
             Err(error) => layers.add_problem(format!("--config {}: {error}", path.display())),
         }
     }
-    add_environment(&mut layers);
+    add_environment(&mut layers, is_for_tests);
     let named = [
         ("data.dir", "--data-dir", flags.data_dir.as_ref().map(|dir| dir.display().to_string())),
         ("data.temporary", "--temporary", flags.temporary.then(|| "true".to_owned())),
@@ -104,6 +106,23 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
     }
     layers.find_own_stores(&existing_folders);
     layers
+}
+
+/// Does what Kafka's settings need before a node starts.
+pub(super) fn prepare_container(conf: &BrokerConf) -> Result<(), String> {
+    let layers = &conf.layers;
+    if let Some(secret) = &layers.derived_peer_secret {
+        let path = layers.value("peer.secret.file").0;
+        ringlog_rt::write_private_file(path.as_ref(), secret.as_bytes())
+            .map_err(|error| format!("{path}: {error}"))?;
+    }
+    match &layers.roll_call {
+        // Ringlog's own settings may have made a cluster of brokers that Kafka's leave alone.
+        Some(roll) if roll.part == RollCallPart::Joining || !conf.cluster.has_peers() => {
+            ringlog_rt::call_roll(roll)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Leaves out the folders whose disk hangs.

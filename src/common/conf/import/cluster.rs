@@ -7,10 +7,11 @@ use super::super::listeners::SecurityProtocol;
 use super::Import;
 
 /// The key store and trust store settings of a listener that also exist for `peer.listen`, with the prefix `peer.`.
-const STORE_SETTINGS: [&str; 7] = [
+const STORE_SETTINGS: [&str; 8] = [
     "ssl.keystore.location",
     "ssl.keystore.type",
     "ssl.keystore.password",
+    "ssl.key.location",
     "ssl.key.password",
     "ssl.truststore.location",
     "ssl.truststore.type",
@@ -46,8 +47,9 @@ fn split(list: &str, separator: &str, controllers: &[&str]) -> Split {
     Split { clients: of_clients.join(","), controller: controller.map(|(_, address)| address.to_owned()) }
 }
 
-impl Import<'_> {
-    pub(super) fn cluster(&mut self) {
+impl<'a> Import<'a> {
+    /// With `expects_brokers`, a sole voter is the first member of a cluster instead of a single broker.
+    pub(super) fn cluster(&mut self, expects_brokers: bool) {
         let controllers: Vec<&str> =
             parts(self.take("controller.listener.names").unwrap_or_default()).collect();
         let is_broker = self.peek("process.roles").is_none_or(|roles| roles.contains("broker"));
@@ -70,7 +72,7 @@ impl Import<'_> {
             }
         }
         self.node_id();
-        self.quorum(listeners.controller.as_deref(), advertised.controller);
+        self.quorum(listeners.controller.as_deref(), advertised.controller, expects_brokers);
     }
 
     /// The listeners that Kafka uses if `listeners` isn't set. `host.name` (before Kafka 3.0) is honoured, because it
@@ -107,16 +109,29 @@ impl Import<'_> {
         }
     }
 
+    pub(super) fn own_id(&self) -> Option<&'a str> {
+        self.peek("node.id").or(self.peek("broker.id")).filter(|id| !id.starts_with('-'))
+    }
+
+    /// The address under which the voters have this node.
+    pub(super) fn own_voter(&self) -> Option<&'a str> {
+        let own = format!("{}@", self.own_id()?);
+        parts(self.peek("controller.quorum.voters")?).find_map(|voter| voter.strip_prefix(&own))
+    }
+
     /// Makes the node a member of a cluster if the file names other voters.
-    fn quorum(&mut self, listen: Option<&str>, advertised: Option<String>) {
+    fn quorum(&mut self, listen: Option<&str>, advertised: Option<String>, expects_brokers: bool) {
         let voters: Vec<&str> = parts(self.take("controller.quorum.voters").unwrap_or_default()).collect();
         let servers: Vec<&str> =
             parts(self.take("controller.quorum.bootstrap.servers").unwrap_or_default()).collect();
         let has_both_roles =
             self.peek("process.roles").is_none_or(|it| it.contains("controller") && it.contains("broker"));
-        let own = self.peek("node.id").map(|id| format!("{id}@"));
-        let own = own.and_then(|own| voters.iter().find_map(|voter| voter.strip_prefix(&own)));
-        let is_alone = has_both_roles && voters.len().max(servers.len()) <= 1;
+        let own = self.own_voter();
+        // With ZooKeeper, Kafka doesn't look at the voters.
+        let has_zookeeper = self.peek("process.roles").is_none() && self.peek("zookeeper.connect").is_some();
+        let names_other = !voters.is_empty() && self.own_id().is_some() && own.is_none() && !has_zookeeper;
+        let is_alone =
+            has_both_roles && voters.len().max(servers.len()) <= 1 && !names_other && !expects_brokers;
         if is_alone {
             if voters.len().max(servers.len()) == 1 {
                 self.changed.push(

@@ -1,9 +1,15 @@
 //! Converts the `server.properties` of Apache Kafka into a configuration for Ringlog, and reports what is different.
 
+mod bitnami;
 mod cluster;
+mod given;
+mod nodes;
 mod security;
 mod users;
 mod variables;
+
+pub use given::Container;
+pub use nodes::{RollCall, RollCallPart};
 
 use super::broker::BrokerConf;
 use super::jaas::LoginModule;
@@ -43,7 +49,7 @@ pub struct Imported {
 pub fn import_properties(text: &[u8], host: &str) -> Result<Imported, String> {
     let kafka = parse_properties(text)?;
     let mut import = Import::new(&kafka, host);
-    import.cluster();
+    import.cluster(false);
     import.data_dir();
     import.authorization();
     import.times();
@@ -309,5 +315,7 @@ fn counterpart_of_listener(name: &str) -> Option<Counterpart> {
     None
 }
 
+#[cfg(test)]
+mod container_tests;
 #[cfg(test)]
 mod tests;

@@ -40,13 +40,17 @@ impl<'a> Import<'a> {
         parts(self.peek("controller.listener.names").unwrap_or_default()).chain(brokers).collect()
     }
 
+    pub(super) fn asks_for_certificates(&self) -> bool {
+        self.kafka.iter().any(|(name, value)| {
+            name.ends_with("ssl.client.auth") && !value.trim().eq_ignore_ascii_case("none")
+        })
+    }
+
     /// Whether a listener may authenticate its clients. `listener` is a name, or an element of `listeners`.
     fn authenticates(&self, listener: &str) -> bool {
-        let asks_for_certificates = self.kafka.iter().any(|(name, value)| {
-            name.ends_with("ssl.client.auth") && !value.trim().eq_ignore_ascii_case("none")
-        });
         let protocol = self.protocol(listener.split_once("://").map_or(listener, |(name, _)| name));
-        protocol.is_some_and(|protocol| protocol.has_sasl() || protocol.has_tls() && asks_for_certificates)
+        protocol
+            .is_some_and(|protocol| protocol.has_sasl() || protocol.has_tls() && self.asks_for_certificates())
     }
 
     /// Requires a shared secret on `peer.listen` if the Kafka cluster uses authentication or an authorizer. TLS

@@ -5,14 +5,16 @@ use super::super::initial::{InitialUser, LISTENERS_KEY, write_users};
 use super::super::jaas::{LoginModule, PLAIN_MODULE, SCRAM_MODULE};
 use super::super::layers::{LISTENER_PREFIX, NO_REFERENCES, has_reference};
 use super::super::listeners::SecurityProtocol;
+use super::super::tokens::KEYS_URL;
 use super::Import;
 use super::cluster::parts;
-use super::variables::{ReadFile, asks_for_security};
+use super::given::Container;
+use super::variables::asks_for_security;
 
 pub(super) const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
+const TOKEN_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
 /// The login modules whose mechanisms Ringlog has.
-const LOGIN_MODULES: [&str; 3] =
-    [PLAIN_MODULE, SCRAM_MODULE, "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"];
+const LOGIN_MODULES: [&str; 3] = [PLAIN_MODULE, SCRAM_MODULE, TOKEN_MODULE];
 /// Parts of Java's options that sound like security, but don't concern the broker's clients.
 const HARMLESS_OPTIONS: [&str; 3] = ["jmxremote", "-Dzookeeper.", "-Djava.security.egd"];
 
@@ -25,6 +27,14 @@ struct Declaration<'a> {
     module: LoginModule,
 }
 
+/// What the login modules say besides their users.
+pub(super) struct Logins {
+    /// The password with which the node logs in on the controller listener.
+    pub(super) controller_password: Option<String>,
+    /// Whether Kafka would accept any token without a signature.
+    pub(super) has_unsigned_tokens: bool,
+}
+
 impl<'a> Import<'a> {
     fn parse_jaas(&self, origin: &str, text: &str) -> Vec<LoginModule> {
         LoginModule::parse_all(text).unwrap_or_else(|why| {
@@ -33,8 +43,8 @@ impl<'a> Import<'a> {
         })
     }
 
-    /// The modules for clients' listeners. Those of variables come before those of the file.
-    fn declarations(&mut self, read: ReadFile<'_>) -> Vec<Declaration<'a>> {
+    /// The modules of all listeners. Those of variables come before those of the file.
+    fn declarations(&mut self, container: Container<'_>) -> Vec<Declaration<'a>> {
         let mut all = Vec::new();
         for (origin, text) in self.kafka.iter().filter(|(name, _)| name.ends_with("sasl.jaas.config")) {
             let listener = origin.strip_prefix(LISTENER_PREFIX).and_then(|it| it.split('.').next());
@@ -46,7 +56,8 @@ impl<'a> Import<'a> {
             self.peek("opts").unwrap_or_default().split_whitespace().map(|it| it.replace(['"', '\''], ""))
         {
             let is_harmless = HARMLESS_OPTIONS.iter().any(|it| option.contains(it));
-            match option.strip_prefix(JAAS_OPTION).map(|path| read(path.trim_start_matches('='))) {
+            match option.strip_prefix(JAAS_OPTION).map(|path| (container.read)(path.trim_start_matches('=')))
+            {
                 Some(Ok(text)) => {
                     all.extend(self.parse_jaas("opts", &text).into_iter().filter_map(|module| {
                         let listener = match module.section.as_deref()? {
@@ -66,9 +77,6 @@ impl<'a> Import<'a> {
                 None => {}
             }
         }
-        all.retain(|it| {
-            !it.listener.as_ref().is_some_and(|it| self.is_of_controllers(&format!("{LISTENER_PREFIX}{it}.")))
-        });
         all
     }
 
@@ -88,8 +96,14 @@ impl<'a> Import<'a> {
             .collect()
     }
 
-    pub(super) fn users(&mut self, read: ReadFile<'_>) {
-        let (all, listeners) = (self.declarations(read), self.plain_listeners());
+    pub(super) fn users(&mut self, container: Container<'_>) -> Logins {
+        let (of_controllers, all): (Vec<_>, Vec<_>) =
+            self.declarations(container).into_iter().partition(|it| {
+                it.listener
+                    .as_ref()
+                    .is_some_and(|it| self.is_of_controllers(&format!("{LISTENER_PREFIX}{it}.")))
+            });
+        let listeners = self.plain_listeners();
         let mut users = Vec::new();
         for listener in &listeners {
             let find = |wanted| all.iter().find(|it| it.module.name == PLAIN_MODULE && it.listener == wanted);
@@ -118,6 +132,18 @@ impl<'a> Import<'a> {
         }
         if !users.is_empty() {
             self.set(LISTENERS_KEY, write_users(&users));
+        }
+        let mut for_controllers = of_controllers.iter().chain(all.iter().filter(|it| it.listener.is_none()));
+        let validates = |name: &String| {
+            name.ends_with(KEYS_URL)
+                || name.ends_with("server.callback.handler.class")
+                || name.starts_with("unsecuredValidator")
+        };
+        Logins {
+            controller_password: for_controllers.find_map(|it| it.module.options.get("password").cloned()),
+            has_unsigned_tokens: !self.kafka.keys().any(validates)
+                && all.iter().any(|it| it.module.name == TOKEN_MODULE)
+                && !all.iter().any(|it| it.module.options.keys().any(validates)),
         }
     }
 }

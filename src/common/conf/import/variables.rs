@@ -1,41 +1,18 @@
-//! Takes the `KAFKA_*` variables of Apache Kafka's and Confluent's images. A variable is applied, or is listed as ignored. A
-//! variable that asks for security is applied, or keeps the broker from starting.
+//! Applies the settings that a container has for Kafka. A setting is applied, or is listed as ignored. A setting that asks for
+//! security is applied, or keeps the broker from starting.
 
-use super::super::address::{host_of, is_unspecified, join_host_port};
-use super::super::authorizer::ALLOW_KEY;
+use super::super::authorizer::{ALLOW_KEY, CLASS_KEY};
 use super::super::cluster::is_cluster_id;
 use super::super::initial::TOPICS_KEY;
-use super::super::kafka_names::Counterpart;
-use super::super::keys::ConfigType;
+use super::super::kafka_names::{Counterpart, counterpart};
+use super::super::keys::{ConfigKey, ConfigType};
 use super::super::layers::{ConfigLayers, LISTENER_PREFIX, ValueSource};
 use super::super::listeners::SecurityProtocol;
+use super::super::tokens::{KEYS_URL, UNSIGNED};
 use super::cluster::parts;
-use super::{Import, counterpart_of_listener, known_key};
-use ringlog_base::SortedMap;
-
-const PREFIX: &str = "KAFKA_";
-
-/// The ID that Apache Kafka's image gives to a cluster without `CLUSTER_ID`.
-const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
-
-/// The port of `peer.listen` for a broker that isn't a controller. Kafka's brokers use a listener for clients instead.
-const BROKER_PEER_PORT: u16 = 9645;
-
-/// The folder in which both images look for the files that `SECRET_FILES` name.
-const SECRETS: &str = "/etc/kafka/secrets";
-
-/// Variables of the images that name a file. The setting is the file's path, or its content for a password.
-const SECRET_FILES: [(&str, &str); 5] = [
-    ("ssl.keystore.filename", "ssl.keystore.location"),
-    ("ssl.keystore.credentials", "ssl.keystore.password"),
-    ("ssl.key.credentials", "ssl.key.password"),
-    ("ssl.truststore.filename", "ssl.truststore.location"),
-    ("ssl.truststore.credentials", "ssl.truststore.password"),
-];
-
-/// Variables other than `KAFKA_OPTS` that pass options to the JVM.
-const JAVA_OPTIONS: [&str; 4] =
-    ["EXTRA_ARGS", "JAVA_TOOL_OPTIONS", "KAFKA_HEAP_OPTS", "KAFKA_JVM_PERFORMANCE_OPTS"];
+use super::given::{Container, Given};
+use super::nodes::RollCall;
+use super::{Import, bitnami, counterpart_of_listener, known_key};
 
 /// Settings that restrict clients, although their names don't look like security settings.
 pub(super) const GUARDS: [&str; 2] = ["delete.topic.enable", "errors.deadletterqueue.topic.name.prefix"];
@@ -59,8 +36,19 @@ const SECURITY_WORDS: [&str; 15] = [
 ];
 
 /// Beginnings of the names that configure Java, or programs beside the broker.
-const FOREIGN: [&str; 10] =
-    ["debug", "gc.", "heap.", "home", "jmx.", "jvm.", "log4j.", "rest.", "tools.", "zookeeper."];
+const FOREIGN: [&str; 11] = [
+    "confluent.metrics.",
+    "debug",
+    "gc.",
+    "heap.",
+    "home",
+    "jmx.",
+    "jvm.",
+    "log4j.",
+    "rest.",
+    "tools.",
+    "zookeeper.",
+];
 
 /// Endings of the names that restrict no client. Most concern Kafka's traffic between nodes, and `Import::cluster` secures
 /// `peer.listen` instead.
@@ -77,30 +65,6 @@ const NOT_FOR_CLIENTS: [&str; 7] = [
 /// Names whose value is a security protocol. They need nothing more if a listener has that protocol.
 const PROTOCOLS: [&str; 2] = ["security.inter.broker.protocol", "security.protocol"];
 
-/// Returns the text of a file, or why it can't be read.
-pub(super) type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
-
-/// The name of a setting in a variable: `_` stands for a dot, `__` for `_`, and `___` for `-`. Bitnami's image
-/// has `KAFKA_CFG_` in front.
-fn setting_of(variable: &str) -> Option<String> {
-    let name = variable.strip_prefix("KAFKA_CFG_").or(variable.strip_prefix(PREFIX))?.to_lowercase();
-    Some(name.replace("___", "-").replace('_', ".").replace("..", "_"))
-}
-
-fn variable_of(name: &str) -> String {
-    format!("{PREFIX}{}", name.replace('_', "__").replace('-', "___").replace('.', "_").to_uppercase())
-}
-
-/// Kubernetes and Docker's links set such variables for a service whose name begins with `kafka`.
-fn describes_service(variable: &str, value: &str) -> bool {
-    let has_number = |rest: &str| rest.starts_with(|it: char| it.is_ascii_digit());
-    let is_link = variable.ends_with("_PORT") && (value.starts_with("tcp://") || value.starts_with("udp://"))
-        || variable.split("_PORT_").skip(1).any(has_number)
-        || variable.ends_with("_SERVICE_HOST")
-        || variable.contains("_SERVICE_PORT");
-    is_link && !variable.starts_with("KAFKA_LISTENER_NAME_")
-}
-
 pub(super) fn asks_for_security(name: &str) -> bool {
     let is_marked = |word: &str| SECURITY_WORDS.iter().any(|it| word.starts_with(it));
     name.split(|it: char| !it.is_ascii_alphanumeric()).any(is_marked)
@@ -109,137 +73,91 @@ pub(super) fn asks_for_security(name: &str) -> bool {
 }
 
 impl ConfigLayers {
-    /// Adds the settings that the `KAFKA_*` variables stand for. `host` is the name of this container.
-    pub fn add_kafka_variables(&mut self, variables: &[(String, String)], host: &str, read: ReadFile<'_>) {
-        let mut kafka: SortedMap<String, String> = variables
-            .iter()
-            .filter(|(variable, value)| !value.trim().is_empty() && !describes_service(variable, value))
-            .filter_map(|(variable, value)| Some((setting_of(variable)?, value.trim().to_owned())))
-            .collect();
-        if kafka.is_empty() {
+    /// Adds the settings that the `KAFKA_*` variables and a mounted `server.properties` stand for.
+    pub fn add_kafka_settings(&mut self, container: Container<'_>) {
+        let given = Given::of(container, self);
+        if given.values.is_empty() {
             return;
         }
-        let mut sources = SortedMap::from([
-            ("data.dir", variable_of(if kafka.contains_key("log.dirs") { "log.dirs" } else { "log.dir" })),
-            ("coordinator.voters", variable_of("controller.quorum.voters")),
-            ("peer.listen", variable_of("listeners")),
-            (TOPICS_KEY, variable_of("create.topics")),
-        ]);
-        let has_jaas = |(name, value): &&(String, String)| {
-            JAVA_OPTIONS.contains(&name.as_str()) && value.contains(super::users::JAAS_OPTION)
-        };
-        for (variable, options) in variables.iter().filter(has_jaas) {
-            *kafka.entry("opts".to_owned()).or_default() += &format!(" {options}");
-            sources.insert("opts", variable.clone());
-        }
-        if let Some((variable, id)) =
-            variables.iter().find(|(name, id)| name == "CLUSTER_ID" && !id.is_empty())
-        {
-            kafka.insert("cluster.id".to_owned(), id.clone());
-            sources.insert("cluster.id", variable.clone());
-        }
-        self.read_secret_files(&mut kafka, read);
-        derive_listeners(&mut kafka);
-        let mut import = Import::new(&kafka, host);
-        import.variables(read);
-        if let Some(file) = import.settings.remove("peer.secret.file")
-            && self.value("peer.secret.file").0.is_empty()
-            && !variables.iter().any(|(name, _)| name == "RINGLOG_PEER_SECRET_FILE")
-        {
-            let why = format!(
-                "the nodes of a cluster with logins or ACLs need a shared secret; mount one, as at {file}, and name it in RINGLOG_PEER_SECRET_FILE"
-            );
-            import.refuse("controller.quorum.voters", &why);
-        }
-        let spelled = |usual: String| {
-            let same = variables
-                .iter()
-                .rfind(|(it, _)| setting_of(it).is_some() && setting_of(it) == setting_of(&usual));
-            same.map_or(usual, |(it, _)| it.clone())
-        };
-        let variable = |name: &str| spelled(sources.get(name).cloned().unwrap_or_else(|| variable_of(name)));
         // Each line of the import begins with the name of a setting.
         let named = |line: &str| {
             let (name, rest) = line.split_at(line.find([':', ' ']).unwrap_or(line.len()));
-            format!("environment variable {}{rest}", variable(name))
+            given.described(name) + rest
         };
+        let mut import = Import::new(&given.values, container.host);
+        // No other problem matters beside one of these.
+        if let Some(line) = import.zookeeper_cluster().or_else(|| import.kerberos()) {
+            return self.add_problem(named(&line));
+        }
+        let has_secret = !self.value("peer.secret.file").0.is_empty()
+            || container.variable("RINGLOG_PEER_SECRET_FILE").is_some();
+        self.derived_peer_secret = import.container(container, has_secret);
+        self.roll_call = import.roll_call().map(|it| RollCall { refusal: named(&it.refusal), ..it });
         import.refusals.take().iter().for_each(|line| self.add_problem(named(line)));
         import.missing.iter().for_each(|line| self.add_hint(format!("ignoring the {}", named(line))));
         if !import.unneeded.is_empty() {
-            let list = Vec::from_iter(import.unneeded.iter().map(|name| variable(name))).join(", ");
-            self.add_hint(format!(
-                "ignoring these environment variables, which Ringlog doesn't need: {list}"
-            ));
+            let list = Vec::from_iter(import.unneeded.iter().map(|name| given.spelled(name))).join(", ");
+            self.add_hint(format!("ignoring these settings, which Ringlog doesn't need: {list}"));
         }
         for (name, value) in &import.settings {
-            // `add_image_defaults` withdraws this implied permission if another layer names an authorizer.
-            let is_implied = name == ALLOW_KEY && !kafka.contains_key(name);
-            self.set(
-                name,
-                value,
-                if is_implied { ValueSource::Image } else { ValueSource::Environment(variable(name)) },
-            );
+            let source = match name.as_str() {
+                // `add_image_defaults` withdraws this implied permission if another layer names an authorizer.
+                ALLOW_KEY if given.get(name).is_none_or(|it| !it.eq_ignore_ascii_case(value)) => {
+                    ValueSource::Image
+                }
+                KEYS_URL if given.get(name).is_none() => ValueSource::Image,
+                "data.dir" if given.get("log.dirs").is_some() => given.source("log.dirs"),
+                "data.dir" => given.source("log.dir"),
+                "coordinator.voters" => given.source("controller.quorum.voters"),
+                "peer.listen" => given.source("listeners"),
+                TOPICS_KEY => given.source("create.topics"),
+                _ => given.source(name),
+            };
+            self.set(name, value, source);
         }
-    }
-
-    fn read_secret_files(&mut self, kafka: &mut SortedMap<String, String>, read: ReadFile<'_>) {
-        for (name, setting) in SECRET_FILES {
-            let Some(path) = kafka.remove(name).map(|file| format!("{SECRETS}/{file}")) else { continue };
-            match if setting.ends_with("password") { read(&path) } else { Ok(path.clone()) } {
-                Ok(text) => drop(kafka.insert(setting.to_owned(), text.trim_end_matches(['\r', '\n']).to_owned())),
-                // The value may be a password that was mistaken for a file's name.
-                Err(why) => self.add_problem(format!(
-                    "environment variable {}: its file can't be read ({why}); set it to the name of a file in {SECRETS}",
-                    variable_of(name)
-                )),
-            }
-        }
-    }
-}
-
-/// Without `KAFKA_LISTENERS`, both images listen on the advertised ports of all addresses.
-fn derive_listeners(kafka: &mut SortedMap<String, String>) {
-    let Some(advertised) = kafka.get("advertised.listeners").filter(|_| !kafka.contains_key("listeners"))
-    else {
-        return;
-    };
-    let listener = |part: &str| {
-        Some(format!(
-            "{}://0.0.0.0:{}",
-            part.split_once("://")?.0,
-            part.rsplit_once(':')?.1.parse::<u16>().ok()?
-        ))
-    };
-    if let Some(listeners) = parts(advertised).map(listener).collect::<Option<Vec<_>>>() {
-        kafka.insert("listeners".to_owned(), listeners.join(","));
     }
 }
 
 impl<'a> Import<'a> {
-    /// Imports everything. `unneeded` gets only names.
-    fn variables(&mut self, read: ReadFile<'_>) {
+    /// Imports everything. `unneeded` gets only names. Returns the nodes' shared secret if it follows from the settings.
+    fn container(&mut self, container: Container<'_>, has_secret: bool) -> Option<String> {
         self.times();
         std::mem::take(&mut self.missing)
             .into_iter()
             .for_each(|line| self.refusals.get_mut().push(line + "; set a whole number"));
-        self.cluster();
+        self.cluster(self.expects_brokers());
         self.authorization();
         self.missing.clear();
         for guard in self.foreign_guards() {
             self.refusals
                 .get_mut()
-                .push(format!("{guard}: Java classes can't be loaded; remove the variable, and use ACLs"));
+                .push(format!("{guard}: Java classes can't be loaded; remove it, and use ACLs"));
+        }
+        if container.is_for_tests {
+            self.allow_all_without_authorizer();
         }
         if self.peek("cluster.id").is_some_and(|id| !is_cluster_id(id)) {
             self.take("cluster.id");
             self.missing.push("cluster.id: an ID has 22 characters of URL-safe base64".to_owned());
         }
-        if self.settings.contains_key("coordinator.voters") {
-            self.member_of_cluster()
+        let is_member = self.settings.contains_key("coordinator.voters");
+        if is_member {
+            self.member_of_cluster();
         } else {
-            self.single_broker()
+            self.single_broker(container);
         }
-        self.users(read);
+        let logins = self.users(container);
+        if container.is_for_tests && logins.has_unsigned_tokens {
+            self.accept_unsigned_tokens();
+        }
+        let password = logins.controller_password.or(self.take("controller.password").map(str::to_owned));
+        self.done.push("controller.password");
+        let mut secret = None;
+        if is_member && container.is_for_tests && !has_secret {
+            secret = self.guard_peers_in_tests(password.as_deref());
+        } else {
+            self.guard_peers(has_secret);
+        }
         let single = self.take("log.dir");
         match self.take("log.dirs").or(single) {
             Some(dirs) if parts(dirs).count() > 1 => self.set("log.dirs", dirs),
@@ -251,83 +169,49 @@ impl<'a> Import<'a> {
             self.set(TOPICS_KEY, topics);
         }
         for (name, value) in self.kafka {
-            if !self.done.contains(&name.as_str()) {
+            if self.done.contains(&name.as_str()) {
+                continue;
+            }
+            if container.is_for_tests && is_idle_in_kafka(name) {
+                self.unneeded.push(name.clone());
+            } else {
                 self.variable(name, value);
             }
         }
+        secret
     }
 
-    fn single_broker(&mut self) {
-        if self.peek("controller.quorum.bootstrap.servers").is_some_and(|it| parts(it).count() > 1)
-            || self
-                .peek("process.roles")
-                .is_some_and(|it| !it.contains("broker") || !it.contains("controller"))
+    /// The refusal of a broker whose clients are to log in by Kerberos.
+    fn kerberos(&self) -> Option<String> {
+        let needs_it = |(name, value): &(&String, &String)| {
+            name.ends_with("sasl.enabled.mechanisms") && value.eq_ignore_ascii_case("GSSAPI")
+                || ["Krb5LoginModule", "java.security.krb5."].iter().any(|it| value.contains(it))
+        };
+        let (name, _) = self.kafka.iter().find(needs_it)?;
+        Some(format!(
+            "{name}: Ringlog has no Kerberos (GSSAPI), so clients must log in with PLAIN, SCRAM, OAUTHBEARER or certificates"
+        ))
+    }
+
+    /// Without an authorizer, Kafka never looks at `ALLOW_KEY`.
+    fn allow_all_without_authorizer(&mut self) {
+        if !self.settings.contains_key(CLASS_KEY)
+            && self.peek(ALLOW_KEY).is_some_and(|it| it.eq_ignore_ascii_case("false"))
         {
-            self.refuse(
-                "controller.quorum.voters",
-                "is missing; name the cluster's controllers as ID@HOST:PORT",
-            );
-        }
-        let has_replicas = |name: &&str| self.peek(name).is_some_and(|it| it != "1");
-        // Brokers of one ZooKeeper don't name each other. Lone and first ones have IDs such as 0, 1, 101 and 1001.
-        let is_further =
-            self.peek("broker.id").and_then(|id| id.parse::<i32>().ok()).is_some_and(|id| id % 100 > 1);
-        let factors = [
-            "offsets.topic.replication.factor",
-            "default.replication.factor",
-            "transaction.state.log.replication.factor",
-        ];
-        if self.peek("zookeeper.connect").is_some() && (is_further || factors.iter().any(has_replicas)) {
-            let why = "Ringlog has no ZooKeeper; for several brokers, set KAFKA_CONTROLLER_QUORUM_VOTERS and a controller listener, and for one, remove this variable";
-            self.refuse("zookeeper.connect", why);
-        }
-        let has_tls = self.has_listener(SecurityProtocol::has_tls);
-        // The address at which a client arrives serves it better than the container's name.
-        if self.peek("advertised.listeners").is_none() && !has_tls {
-            self.settings.remove("advertised.listeners");
-        }
-        if ["listeners", "host.name", "port"].iter().all(|name| self.peek(name).is_none()) {
-            self.settings.remove("listeners");
+            self.take(ALLOW_KEY);
+            self.set(ALLOW_KEY, "true");
+            self.missing.push(format!("{ALLOW_KEY}: as in Kafka, it has no effect without {CLASS_KEY}"));
         }
     }
 
-    fn member_of_cluster(&mut self) {
-        self.set("cluster.id", DEFAULT_CLUSTER_ID);
-        if !self.settings.contains_key("peer.listen") {
-            let inside = format!("{}://", self.peek("inter.broker.listener.name").unwrap_or("PLAINTEXT"));
-            let advertised = parts(self.peek("advertised.listeners").unwrap_or_default());
-            let host =
-                advertised.filter_map(|it| it.strip_prefix(&inside)).map(host_of).find(|it| !it.is_empty());
-            let listeners = parts(self.peek("listeners").unwrap_or_default());
-            let bound =
-                listeners.filter_map(|it| it.strip_prefix(&inside)).map(host_of).find(|it| !it.is_empty());
-            self.set("peer.listen", join_host_port(bound.unwrap_or("0.0.0.0"), BROKER_PEER_PORT));
-            self.set(
-                "peer.advertised",
-                join_host_port(
-                    host.or(bound.filter(|it| !is_unspecified(it))).unwrap_or(self.host),
-                    BROKER_PEER_PORT,
-                ),
-            );
-        }
-        let has_tls =
-            self.node_listeners().iter().filter_map(|it| self.protocol(it)).any(SecurityProtocol::has_tls);
-        if has_tls && !self.settings.contains_key("peer.ssl.keystore.location") {
-            let why = "the nodes are to use TLS with each other; set KAFKA_SSL_KEYSTORE_LOCATION and KAFKA_SSL_TRUSTSTORE_LOCATION";
-            self.refuse("listener.security.protocol.map", why);
-        }
-        let controllers =
-            self.peek("controller.listener.names").and_then(|it| self.protocol(parts(it).next()?));
-        if has_tls
-            && self.peek("process.roles") == Some("broker")
-            && !controllers.is_some_and(SecurityProtocol::has_tls)
-        {
-            let why = "brokers and controllers share one kind of connection here; give the controller listener SSL too";
-            self.refuse("listener.security.protocol.map", why);
-        }
+    /// What Kafka does for OAUTHBEARER without a class that validates tokens.
+    fn accept_unsigned_tokens(&mut self) {
+        self.set(KEYS_URL, UNSIGNED);
+        self.set("sasl.oauthbearer.allow.unverified.issuer", "true");
+        self.set("sasl.oauthbearer.allow.unverified.audience", "true");
     }
 
-    fn has_listener(&self, is_wanted: impl Fn(SecurityProtocol) -> bool) -> bool {
+    pub(super) fn has_listener(&self, is_wanted: impl Fn(SecurityProtocol) -> bool) -> bool {
         let listeners = self.settings.get("listeners").map_or("", String::as_str);
         parts(listeners).filter_map(|it| self.protocol(it.split_once("://")?.0)).any(is_wanted)
     }
@@ -356,6 +240,7 @@ impl<'a> Import<'a> {
                 && (is_met(&value.to_uppercase()) || self.peek("process.roles") == Some("controller"))
             || FOREIGN.iter().any(|it| name.starts_with(it))
             || NOT_FOR_CLIENTS.iter().any(|it| name.ends_with(it))
+            || bitnami::is_unneeded(name)
             || self.is_of_controllers(name)
         {
             return self.unneeded.push(name.to_owned());
@@ -367,13 +252,12 @@ impl<'a> Import<'a> {
                 ConfigType::ListOf(_) if asks_for_security(name) && key.kind.check(&value).is_err() => {
                     self.invalid(name, key, &value, "")
                 }
-                ConfigType::Int { max, .. }
-                    if name == "socket.request.max.bytes" && value.parse().is_ok_and(|it: i64| it > max) =>
-                {
-                    self.missing.push(format!("{name} above {max}, the largest request here"));
-                    self.set(name, max.to_string());
+                _ => {
+                    let nearest = nearest_in_range(name, key, &value).map(|it| it.to_string());
+                    self.missing
+                        .extend(nearest.iter().map(|it| format!("{name} = {value}: the limit here is {it}")));
+                    self.set(name, nearest.unwrap_or(value));
                 }
-                _ => self.set(name, value),
             };
         }
         let why = match counterpart_of_listener(name) {
@@ -401,182 +285,22 @@ impl<'a> Import<'a> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::jaas::{PLAIN_MODULE, SCRAM_MODULE};
-    use crate::{BrokerConf, InitialUser};
+/// Whether a setting that sounds like security restricts no client in Kafka's image either, if the import has left it over. Files
+/// for tests are full of these: misspelled names, and settings for protocols that no listener has.
+fn is_idle_in_kafka(name: &str) -> bool {
+    let is_for_clients = name.starts_with("ssl.") || name.starts_with("sasl.");
+    let is_unneeded =
+        known_key(name).is_none() && matches!(counterpart(name), Some(Counterpart::Unneeded(_)));
+    is_for_clients && is_unneeded || name.starts_with("sasl.kerberos.") || bitnami::is_for_protocol(name)
+}
 
-    const SINGLE: &str =
-        "KAFKA_NODE_ID=1 KAFKA_PROCESS_ROLES=broker,controller KAFKA_CONTROLLER_LISTENER_NAMES=CONTROLLER
-        KAFKA_CONTROLLER_QUORUM_VOTERS=1@kafka:9093 KAFKA_LISTENERS=IN://:9092,CONTROLLER://:9093
-        KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=IN:PLAINTEXT,CONTROLLER:PLAINTEXT";
-
-    /// The configuration for variables that are separated by spaces. A later variable replaces an earlier one.
-    fn conf(variables: &[&str]) -> Result<BrokerConf, String> {
-        let pairs = variables.iter().flat_map(|it| it.split_whitespace()).filter_map(|it| it.split_once('='));
-        let pairs = Vec::from_iter(pairs.map(|(name, value)| (name.to_owned(), value.replace('~', " "))));
-        let read = |path: &str| match path {
-            "/jaas" => Ok(format!(r#"KafkaServer {{ {} required user_alice="a,b"; }};"#, PLAIN_MODULE)),
-            "/etc/kafka/secrets/password" => Ok("geheim\n".to_owned()),
-            _ => Err("no such file".to_owned()),
-        };
-        let mut layers = ConfigLayers::default();
-        layers.add_kafka_variables(&pairs, "container", &read);
-        layers.add_image_defaults();
-        BrokerConf::check(layers, 1 << 30).map_err(|problems| problems.join("\n"))
-    }
-
-    #[test]
-    fn every_variable_is_applied_or_listed() {
-        let more = "KAFKA_LOG_RETENTION_HOURS=1 KAFKA_LOG_DIRS=/data KAFKA_HEAP_OPTS=-Xmx1g KAFKA_NUM_IO_THREADS=2
-            KAFKA_NUM_PARTITION=3 KAFKA_PORT=tcp://10.0.0.1:9092 KAFKA_SSL_SERVICE_HOST=10.0.0.1 CLUSTER_ID=short";
-        let conf = conf(&[SINGLE, more]).unwrap();
-        assert_eq!((conf.data_dir.as_str(), conf.layers.value("log.retention.ms").0), ("/data", "3600000"));
-        assert!(
-            !conf.cluster.has_peers()
-                && conf.net.listeners.len() == 1
-                && conf.net.listeners[0].follows_arrival
-        );
-        let hints = conf.layers.hints().join("\n");
-        let ignored =
-            ["KAFKA_HEAP_OPTS", "KAFKA_NUM_IO_THREADS", "KAFKA_NUM_PARTITION:", "variable CLUSTER_ID"];
-        assert!(ignored.iter().all(|it| hints.contains(it)) && conf.layers.hints().len() == 3, "{hints}");
-    }
-
-    #[test]
-    fn a_further_broker_of_a_zookeeper_refuses_to_be_a_cluster_of_its_own() {
-        let start =
-            |id: u16| conf(&[&format!("KAFKA_ZOOKEEPER_CONNECT=zk:2181 KAFKA_BROKER_ID={id}")]).is_ok();
-        assert_eq!([1, 1001, 2, 102].map(start), [true, true, false, false]);
-    }
-
-    #[test]
-    fn the_nodes_of_a_cluster_start_with_any_text_as_its_id() {
-        let voters = "KAFKA_CONTROLLER_QUORUM_VOTERS=1@kafka:9093,2@other:9093 CLUSTER_ID=our-cluster";
-        assert_eq!(conf(&[SINGLE, voters]).unwrap().layers.value("cluster.id").0, DEFAULT_CLUSTER_ID);
-    }
-
-    #[test]
-    fn advertised_listeners_alone_open_their_ports() {
-        let listener =
-            conf(&["KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://kafka:1"]).unwrap().net.listeners.remove(0);
-        assert_eq!(
-            (listener.listen.as_str(), listener.advertised),
-            ("0.0.0.0:1", Some(("kafka".to_owned(), 1)))
-        );
-    }
-
-    #[test]
-    fn controllers_and_brokers_may_be_separate_nodes() {
-        let controller =
-            conf(&[SINGLE, "KAFKA_PROCESS_ROLES=controller KAFKA_LISTENERS=CONTROLLER://:9093"]).unwrap();
-        let broker = "KAFKA_NODE_ID=2 KAFKA_PROCESS_ROLES=broker KAFKA_LISTENERS=IN://:9092
-            KAFKA_ADVERTISED_LISTENERS=IN://b:9092 KAFKA_INTER_BROKER_LISTENER_NAME=IN";
-        let broker = conf(&[SINGLE, broker]).unwrap();
-        assert_eq!(
-            [controller.cluster.peer_advertised, broker.cluster.peer_advertised],
-            ["kafka:9093", "b:9645"]
-        );
-        assert_eq!(controller.cluster_id, broker.cluster_id);
-    }
-
-    #[test]
-    fn users_and_secrets_come_from_variables_and_files() {
-        let sasl = "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=IN:SASL_SSL KAFKA_SASL_ENABLED_MECHANISMS=PLAIN
-            KAFKA_SSL_KEYSTORE_FILENAME=k.jks KAFKA_SSL_KEYSTORE_CREDENTIALS=password";
-        let inline = format!(
-            r#"KAFKA_LISTENER_NAME_IN_PLAIN_SASL_JAAS_CONFIG={}~required~user_alice="a,b";"#,
-            PLAIN_MODULE
-        );
-        for users in [inline.as_str(), "KAFKA_OPTS=-Djava.security.auth.login.config=/jaas"] {
-            let conf = conf(&[SINGLE, sasl, users]).unwrap();
-            assert_eq!(
-                conf.initial.users,
-                [InitialUser { name: "alice".to_owned(), password: "a,b".to_owned() }]
-            );
-            assert_eq!(conf.layers.value("ssl.keystore.password").0, "geheim");
-            assert!(conf.net.listeners[0].authenticates());
-        }
-    }
-
-    #[test]
-    fn a_user_may_log_in_only_where_plain_declares_it() {
-        let start = |more: &str| {
-            let listeners = "KAFKA_LISTENERS=IN://:1,OUT://:2 KAFKA_INTER_BROKER_LISTENER_NAME=IN
-                KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=IN:SASL_PLAINTEXT,OUT:SASL_PLAINTEXT";
-            let more = more.replace("@", "_SASL_JAAS_CONFIG=").replace("%", "KAFKA_LISTENER_NAME_");
-            let more = more.replace("=P~", &format!("={PLAIN_MODULE}~required~"));
-            let initial =
-                conf(&[listeners, &more.replace("=S~", &format!("={SCRAM_MODULE}~required~"))]).ok()?.initial;
-            let places =
-                |name: &str| ["IN", "OUT"].map(|it| if initial.bars(name, it) { "" } else { it }).concat();
-            Some(
-                Vec::from_iter(initial.users.iter().map(|it| format!("{}:{}", it.name, places(&it.name))))
-                    .join(" "),
-            )
-        };
-        assert_eq!(start("%IN_PLAIN@P~user_a=a~user_b=b; %OUT_PLAIN@P~user_b=b;").unwrap(), "a:IN b:INOUT");
-        assert_eq!(start("%IN_PLAIN@P~user_a=a; %OUT_SCRAM___SHA___512@S~user_b=b;").unwrap(), "a:IN");
-        assert_eq!(start("KAFKA@P~user_a=a; %OUT_SASL_ENABLED_MECHANISMS=SCRAM-SHA-512").unwrap(), "a:IN");
-        assert_eq!(start("%IN_PLAIN@P~user_a=a; %OUT_PLAIN@P~user_a=other;"), None);
-        assert_eq!(start("EXTRA_ARGS=-Djava.security.auth.login.config=/jaas").unwrap(), "alice:INOUT");
-    }
-
-    #[test]
-    fn no_dialect_hides_a_demand_for_logins() {
-        assert!(conf(&["KAFKA_CFG_LISTENERS=SASL_PLAINTEXT://:1"]).unwrap().net.listeners[0].authenticates());
-        assert!(
-            conf(&["KAFKA_CONF_LISTENERS=SASL_PLAINTEXT://:1"]).is_err()
-                && conf(&["KAFKA_CLIENT_USERS=a"]).is_err()
-        );
-    }
-
-    #[test]
-    fn an_authorizer_of_another_layer_ends_the_implied_permission() {
-        let mut layers = ConfigLayers::default();
-        layers.add_kafka_variables(
-            &[("KAFKA_LISTENERS".to_owned(), "SASL_PLAINTEXT://:1".to_owned())],
-            "",
-            &|_| Ok(String::new()),
-        );
-        assert_eq!(layers.value(ALLOW_KEY).0, "true");
-        layers.set(
-            crate::authorizer::CLASS_KEY,
-            crate::authorizer::STANDARD_CLASS,
-            ValueSource::Flag("--set".into()),
-        );
-        layers.add_image_defaults();
-        assert_eq!(layers.value(ALLOW_KEY).0, "false");
-    }
-
-    #[test]
-    fn a_demand_for_security_or_a_wrong_value_is_never_ignored() {
-        for variable in [
-            "KAFKA_AUTHORIZER_CLASS_NAME=com.example.Guard",
-            "KAFKA_SSL_CIPHER_SUITES=TLS_AES_256_GCM_SHA384",
-            "KAFKA_SASL_KERBEROS_SERVICE_NAME=kafka",
-            "KAFKA_TLS_CLIENT_AUTH=required",
-            "KAFKA_LISTENER_NAME_IN_PLAIN_SASL_SERVER_CALLBACK_HANDLER_CLASS=com.example.Ldap",
-            "KAFKA_LISTENER_NAME_OTHER_SSL_CLIENT_AUTH=required",
-            "KAFKA_LISTENER_NAME_TCP_SSL_CLIENT_AUTH=required",
-            "KAFKA_SECURITY_INTER_BROKER_PROTOCOL=SASL_SSL",
-            "KAFKA_SASL_JAAS_CONFIG=org.apache.kafka.common.security.plain.PlainLoginModule~required~user_a='${env:A}';",
-            "KAFKA_SASL_JAAS_CONFIG=com.example.Module~required;",
-            "KAFKA_OPTS=-Djava.security.auth.login.config=/missing",
-            "KAFKA_OPTS=-Djava.security.krb5.conf=/krb5.conf",
-            "KAFKA_SSL_KEY_CREDENTIALS=missing",
-            "KAFKA_CREATE_TOPIC_POLICY_CLASS_NAME=com.example.Policy",
-            "KAFKA_DELETE_TOPIC_ENABLE=false",
-            "KAFKA_NUM_PARTITIONS=many",
-            "KAFKA_LOG_RETENTION_HOURS=long",
-            "KAFKA_ADVERTISED_LISTENERS=kafka:9092",
-            "KAFKA_ADVERTISED_LISTENERS=OTHER://kafka:9092",
-            "KAFKA_CREATE_TOPICS=a:b",
-            "KAFKA_LOG_DIRS=/a,/a/b",
-        ] {
-            let problems = conf(&[SINGLE, variable]).unwrap_err();
-            assert!(problems.contains(variable.split_once('=').unwrap().0), "{variable}: {problems}");
-        }
+/// Kafka takes longer and shorter times, and larger requests, than Ringlog. `None` for all other values.
+fn nearest_in_range(name: &str, key: &ConfigKey, value: &str) -> Option<i64> {
+    let (ConfigType::Int { min, max }, Ok(number)) = (key.kind, value.parse::<i64>()) else { return None };
+    match number {
+        ..0 if name == "connections.max.idle.ms" => Some(max),
+        0.. if number > max && (name.ends_with(".ms") || name == "socket.request.max.bytes") => Some(max),
+        0.. if number < min && name.ends_with(".ms") => Some(min),
+        _ => None,
     }
 }

@@ -7,7 +7,7 @@ use super::key_set::{KeySet, UNKNOWN_KEY};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ringlog_base::SortedSet;
-use ringlog_conf::TokenSettings;
+use ringlog_conf::{KeySource, TokenSettings};
 use ringlog_wire::Str;
 use serde_json::Value;
 use std::sync::mpsc::SyncSender;
@@ -47,7 +47,7 @@ impl TokenVerifier {
         Ok(TokenVerifier { settings, keys: KeySet::parse(keys)?, key_wanted: None })
     }
 
-    /// A verifier that rejects all tokens, until there are keys.
+    /// A verifier that rejects all signed tokens, until there are keys.
     #[must_use]
     pub fn without_keys(settings: TokenSettings) -> Self {
         TokenVerifier { settings, keys: KeySet::default(), key_wanted: None }
@@ -75,6 +75,9 @@ impl TokenVerifier {
         let text = |name: &str| header.get(name).and_then(Value::as_str);
         let signature = BASE64_URL_SAFE_NO_PAD.decode(signature).map_err(|_| MALFORMED)?;
         let signed_by = (text("alg").unwrap_or_default(), text("kid"));
+        if self.settings.keys == KeySource::Unsigned && signed_by.0 == "none" && signature.is_empty() {
+            return self.check_claims(&read_json(claims)?, wall_ms);
+        }
         let verified = self.keys.verify(signed_by, signed.as_bytes(), &signature);
         if let (Err(UNKNOWN_KEY), Some(fetcher)) = (verified, &self.key_wanted) {
             let _ = fetcher.try_send(());
@@ -155,6 +158,16 @@ mod tests {
             let user = TokenUser { name: "alice".into(), time_left: Duration::from_secs(60) };
             assert_eq!(verifier.verify(&token, NOW_MS), Ok(user), "{algorithm}");
         }
+    }
+
+    #[test]
+    fn only_a_listener_without_keys_takes_unsigned_tokens() {
+        let issuer = Issuer::new();
+        let signed = issuer.sign(&json!({ "alg": "none" }), &issuer.claims());
+        let token = format!("{}.", signed.rsplit_once('.').unwrap().0);
+        let verifier = TokenVerifier::without_keys(TokenSettings { keys: KeySource::Unsigned, ..settings() });
+        assert!(verifier.verify(&token, NOW_MS).is_ok() && verifier.verify(&token, 2 * NOW_MS).is_err());
+        assert!(TokenVerifier::without_keys(settings()).verify(&token, NOW_MS).is_err());
     }
 
     #[test]
