@@ -1,13 +1,16 @@
-//! A broker that a test of an application starts: its addresses, its initial state, and its temporary data.
+//! A broker that a test of an application starts: its addresses, its initial state, its temporary data, and the
+//! stand-ins for Kafka's images.
 #![expect(clippy::disallowed_methods, reason = "the tests look at the broker's folders")]
 
 use crate::broker::client::{TestClient, one_record_batch};
-use crate::broker::{Launch, TestDir};
+use crate::broker::{Launch, TestDir, binary};
 use ringlog_base::ErrorCode;
 use ringlog_wire::generated::join_group_request::JoinGroupRequestProtocol;
 use ringlog_wire::generated::*;
 use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 
 /// A broker with the profile `test`, which keeps its data in a new folder in `dir/tmp`.
 fn temporary(dir: &TestDir) -> Launch {
@@ -109,4 +112,49 @@ fn a_temporary_broker_spares_foreign_files_and_the_data_of_other_brokers() {
     temporary.start().kill();
     Launch::new(&dir).shards(1).set("data.dir", data.join("inner").display()).start().stop();
     assert!(refusal(&temporary).contains("files that aren't temporary"));
+}
+
+/// A broker as the image for tests starts it. `kafka` has its variables without `KAFKA_`, separated by spaces.
+fn in_image(dir: &TestDir, kafka: &str) -> Launch {
+    let mut launch = temporary(dir).set("admin.listen", "127.0.0.1:0");
+    launch.args.retain(|it| it != "--listen" && it != "127.0.0.1:0");
+    let pairs = kafka
+        .split_whitespace()
+        .chain(["LISTENERS=PLAINTEXT://127.0.0.1:0"])
+        .filter_map(|it| it.split_once('='));
+    launch.env.extend(pairs.map(|(name, value)| (format!("KAFKA_{name}"), value.to_owned())));
+    launch.env.push(("RINGLOG_IN_IMAGE".to_owned(), "true".to_owned()));
+    launch
+}
+
+#[test]
+fn the_second_broker_of_a_zookeeper_refuses_to_start() {
+    let (dir, own) = (TestDir::new("one-zookeeper"), std::process::id());
+    let of = |id: u8, path: &str| {
+        in_image(&dir, &format!("BROKER_ID={id} ZOOKEEPER_CONNECT=127.0.0.1:2181/{own}{path}"))
+    };
+    let _first = of(0, "a").start();
+    assert!(refusal(&of(1, "a")).contains("no ZooKeeper"));
+    of(1, "b").start().stop();
+}
+
+#[test]
+fn a_broker_refuses_to_wait_for_a_controller_that_runs_alone() {
+    let dir = TestDir::new("lone-controller");
+    let voters = "CONTROLLER_QUORUM_VOTERS=1@127.0.0.1:1";
+    let _lone = in_image(&dir, &format!("NODE_ID=1 PROCESS_ROLES=broker,controller {voters}")).start();
+    let mut joining = in_image(&dir, &format!("NODE_ID=2 PROCESS_ROLES=broker {voters}"))
+        .set("data.dir", dir.0.join("data").display());
+    joining.args.retain(|it| it != "--temporary");
+    assert!(refusal(&joining).contains("runs as a single broker"));
+}
+
+#[test]
+fn kafkas_tools_keep_the_meaning_of_their_options() {
+    let (dir, root) = (TestDir::new("kafkas-tools"), Path::new(env!("CARGO_MANIFEST_DIR")));
+    let acls = "AUTHORIZER_CLASS_NAME=kafka.security.authorizer.AclAuthorizer SUPER_USERS=User:ANONYMOUS";
+    let broker = in_image(&dir, acls).start();
+    let mut script = Command::new(root.join("packaging/test-image/check-tools"));
+    let output = script.arg(binary()).arg(broker.address.to_string()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
