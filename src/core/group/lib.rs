@@ -33,7 +33,7 @@ mod timers;
 
 pub use consumer::Topics;
 pub use coordinator::{
-    Activity, CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, Listing, TopicChange,
+    Activity, CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, GroupView, Listing, TopicChange,
 };
 pub use job::GroupJob;
 pub use losses::Losses;

@@ -16,6 +16,12 @@ pub(super) struct OffsetKey {
     pub(super) partition: i32,
 }
 
+impl OffsetKey {
+    pub(super) fn new(group: &Str, topic: &Str, partition: i32) -> Self {
+        OffsetKey { group: group.clone(), topic: topic.clone(), partition }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OffsetAndMetadata {
     pub(super) offset: Offset,

@@ -6,7 +6,8 @@ use super::streams::StreamsRecord;
 use bytes::Bytes;
 use ringlog_share::ShareRecord;
 use ringlog_wire::generated::{
-    GroupMetadataKey, GroupMetadataValue, LegacyOffsetCommitKey, OffsetCommitKey, OffsetCommitValue,
+    ConsumerGroupMemberMetadataKey as MemberKey, ConsumerGroupMetadataKey as GroupKey, GroupMetadataKey,
+    GroupMetadataValue, OffsetCommitKey, OffsetCommitValue,
 };
 use ringlog_wire::{Decode, DecodeError, Encode, Reader, Str, Writer};
 
@@ -71,6 +72,25 @@ pub(super) fn encode_versioned(kind: i16, message: &dyn Encode, version: i16) ->
     writer.into_pieces().concat().into()
 }
 
+/// The tombstone of a record of a consumer group or streams group. All their keys have one of two layouts: the group's ID,
+/// or that ID and a name, which is a member ID or a regular expression.
+pub(super) fn tombstone(kind: i16, group: &Str, name: Option<&Str>) -> GroupRecord {
+    let group_id = group.clone();
+    let key = match name.cloned() {
+        None => encode_versioned(kind, &GroupKey { group_id }, 0),
+        Some(member_id) => encode_versioned(kind, &MemberKey { group_id, member_id }, 0),
+    };
+    GroupRecord { key, value: None }
+}
+
+/// Decodes the rest of such a key. The name is empty if the key has none.
+pub(super) fn decode_key(key: &mut Reader, has_name: bool) -> Result<(Str, Str), DecodeError> {
+    if has_name {
+        return MemberKey::decode(key, 0).map(|it| (it.group_id, it.member_id));
+    }
+    Ok((GroupKey::decode(key, 0)?.group_id, Str::EMPTY))
+}
+
 fn offset_key(group: &Str, topic: &Str, partition: i32) -> Bytes {
     let key = OffsetCommitKey { group: group.clone(), topic: topic.clone(), partition };
     encode_versioned(OFFSET, &key, 0)
@@ -121,11 +141,7 @@ pub(super) fn decode_value<T: Decode>(value: Option<Bytes>) -> Result<Option<T>,
 pub(super) fn decode_record(key: Bytes, bytes: Option<Bytes>) -> Result<DecodedRecord, DecodeError> {
     let mut reader = Reader::new(key);
     Ok(match reader.i16()? {
-        LEGACY_OFFSET => {
-            let LegacyOffsetCommitKey { group, topic, partition } = Decode::decode(&mut reader, 0)?;
-            DecodedRecord::Offset { group, topic, partition, value: decode_value(bytes)? }
-        }
-        OFFSET => {
+        LEGACY_OFFSET | OFFSET => {
             let OffsetCommitKey { group, topic, partition } = Decode::decode(&mut reader, 0)?;
             DecodedRecord::Offset { group, topic, partition, value: decode_value(bytes)? }
         }

@@ -7,7 +7,6 @@ use ringlog_base::memory::Pool;
 use ringlog_base::{NodeId, SortedMap, TopicId, TopicPartition};
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_wire::Str;
-use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -76,21 +75,9 @@ pub trait TopicAccess {
     fn may_describe(&self, client: &ClientIdentity, topic: &str) -> bool;
 }
 
-impl fmt::Debug for dyn TopicAccess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TopicAccess")
-    }
-}
-
 /// Looks up the present leader of a partition, for the assignments of share groups.
 #[derive(Clone)]
 pub struct Leaders(pub Rc<dyn Fn(TopicPartition) -> NodeId>);
-
-impl fmt::Debug for Leaders {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Leaders")
-    }
-}
 
 /// How far a topic that a mirror copies is on its way to this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,24 +103,12 @@ impl Copies {
     }
 }
 
-impl fmt::Debug for Copies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Copies")
-    }
-}
-
 /// Looks up whether a topic takes dead letters.
 #[derive(Clone)]
 pub struct LetterTopics(pub Rc<dyn Fn(&str) -> bool>);
 
-impl fmt::Debug for LetterTopics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LetterTopics")
-    }
-}
-
 /// Settings of a coordinator. A change takes effect with the next event.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct GroupSettings {
     /// `group.initial.rebalance.delay.ms`: how long the first rebalance of an empty group waits for more members.
     pub initial_rebalance_delay_ms: u64,

@@ -357,7 +357,7 @@ impl CoordinatorHost<GroupCoordinator> {
         let mut commits = Vec::new();
         for activity in Activity::ALL {
             self.for_each_ready(|coordinator| {
-                coordinator.list_committed_offsets(
+                coordinator.view().list_committed_offsets(
                     Listing { activity, group },
                     now_ms,
                     &mut skip,
@@ -371,7 +371,9 @@ impl CoordinatorHost<GroupCoordinator> {
 
     pub(super) fn rebalances(&self, group: &str) -> Option<Vec<Rebalance>> {
         let mut found = None;
-        self.for_each_ready(|coordinator| found = found.take().or_else(|| coordinator.rebalances(group)));
+        self.for_each_ready(|coordinator| {
+            found = found.take().or_else(|| coordinator.view().rebalances(group))
+        });
         found
     }
 }

@@ -106,7 +106,7 @@ impl Coordinators {
         let (now, mut list) = (self.node.now(), Vec::new());
         for activity in Activity::ALL {
             self.groups.for_each_ready(|it| {
-                it.list_progress(
+                it.view().list_progress(
                     ringlog_group::Listing { activity, group: None },
                     now,
                     &mut skip,
@@ -121,7 +121,8 @@ impl Coordinators {
     /// The groups that rebalance often or for long, and the oldest open transactions.
     pub fn conditions(&self) -> Vec<Condition> {
         let (now, mut found, mut open) = (self.node.now(), Vec::new(), Vec::new());
-        self.groups.for_each_ready(|it| found.extend(it.conditions(now).take(LISTED_MAX - found.len())));
+        self.groups
+            .for_each_ready(|it| found.extend(it.view().conditions(now).take(LISTED_MAX - found.len())));
         self.txns.for_each_ready(|coordinator| open.extend(coordinator.oldest_open(now, OPEN_LISTED_MAX)));
         found.extend(open);
         found

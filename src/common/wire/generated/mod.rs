@@ -33,7 +33,6 @@ pub mod alter_user_scram_credentials_request;
 pub mod alter_user_scram_credentials_response;
 pub mod api_versions_request;
 pub mod api_versions_response;
-pub mod consumer_group_current_member_assignment_key;
 pub mod consumer_group_current_member_assignment_value;
 pub mod consumer_group_describe_request;
 pub mod consumer_group_describe_response;
@@ -43,11 +42,8 @@ pub mod consumer_group_member_metadata_key;
 pub mod consumer_group_member_metadata_value;
 pub mod consumer_group_metadata_key;
 pub mod consumer_group_metadata_value;
-pub mod consumer_group_regular_expression_key;
 pub mod consumer_group_regular_expression_value;
-pub mod consumer_group_target_assignment_member_key;
 pub mod consumer_group_target_assignment_member_value;
-pub mod consumer_group_target_assignment_metadata_key;
 pub mod consumer_group_target_assignment_metadata_value;
 pub mod consumer_protocol_assignment;
 pub mod consumer_protocol_subscription;
@@ -121,7 +117,6 @@ pub mod join_group_request;
 pub mod join_group_response;
 pub mod leave_group_request;
 pub mod leave_group_response;
-pub mod legacy_offset_commit_key;
 pub mod list_config_resources_request;
 pub mod list_config_resources_response;
 pub mod list_groups_request;
@@ -171,9 +166,7 @@ pub mod streams_group_describe_request;
 pub mod streams_group_describe_response;
 pub mod streams_group_heartbeat_request;
 pub mod streams_group_heartbeat_response;
-pub mod streams_group_member_metadata_key;
 pub mod streams_group_member_metadata_value;
-pub mod streams_group_metadata_key;
 pub mod streams_group_metadata_value;
 pub mod streams_group_target_assignment_member_value;
 pub mod streams_group_target_assignment_metadata_value;
@@ -213,7 +206,6 @@ pub use alter_user_scram_credentials_request::AlterUserScramCredentialsRequest;
 pub use alter_user_scram_credentials_response::AlterUserScramCredentialsResponse;
 pub use api_versions_request::ApiVersionsRequest;
 pub use api_versions_response::ApiVersionsResponse;
-pub use consumer_group_current_member_assignment_key::ConsumerGroupCurrentMemberAssignmentKey;
 pub use consumer_group_current_member_assignment_value::ConsumerGroupCurrentMemberAssignmentValue;
 pub use consumer_group_describe_request::ConsumerGroupDescribeRequest;
 pub use consumer_group_describe_response::ConsumerGroupDescribeResponse;
@@ -223,11 +215,8 @@ pub use consumer_group_member_metadata_key::ConsumerGroupMemberMetadataKey;
 pub use consumer_group_member_metadata_value::ConsumerGroupMemberMetadataValue;
 pub use consumer_group_metadata_key::ConsumerGroupMetadataKey;
 pub use consumer_group_metadata_value::ConsumerGroupMetadataValue;
-pub use consumer_group_regular_expression_key::ConsumerGroupRegularExpressionKey;
 pub use consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
-pub use consumer_group_target_assignment_member_key::ConsumerGroupTargetAssignmentMemberKey;
 pub use consumer_group_target_assignment_member_value::ConsumerGroupTargetAssignmentMemberValue;
-pub use consumer_group_target_assignment_metadata_key::ConsumerGroupTargetAssignmentMetadataKey;
 pub use consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue;
 pub use consumer_protocol_assignment::ConsumerProtocolAssignment;
 pub use consumer_protocol_subscription::ConsumerProtocolSubscription;
@@ -301,7 +290,6 @@ pub use join_group_request::JoinGroupRequest;
 pub use join_group_response::JoinGroupResponse;
 pub use leave_group_request::LeaveGroupRequest;
 pub use leave_group_response::LeaveGroupResponse;
-pub use legacy_offset_commit_key::LegacyOffsetCommitKey;
 pub use list_config_resources_request::ListConfigResourcesRequest;
 pub use list_config_resources_response::ListConfigResourcesResponse;
 pub use list_groups_request::ListGroupsRequest;
@@ -351,9 +339,7 @@ pub use streams_group_describe_request::StreamsGroupDescribeRequest;
 pub use streams_group_describe_response::StreamsGroupDescribeResponse;
 pub use streams_group_heartbeat_request::StreamsGroupHeartbeatRequest;
 pub use streams_group_heartbeat_response::StreamsGroupHeartbeatResponse;
-pub use streams_group_member_metadata_key::StreamsGroupMemberMetadataKey;
 pub use streams_group_member_metadata_value::StreamsGroupMemberMetadataValue;
-pub use streams_group_metadata_key::StreamsGroupMetadataKey;
 pub use streams_group_metadata_value::StreamsGroupMetadataValue;
 pub use streams_group_target_assignment_member_value::StreamsGroupTargetAssignmentMemberValue;
 pub use streams_group_target_assignment_metadata_value::StreamsGroupTargetAssignmentMetadataValue;
@@ -630,31 +616,24 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
 pub fn with_other<R: Run>(name: &str, run: R) -> Option<R::Out> {
     Some(match name {
         "AbortedTxn" => run.run::<aborted_txn::AbortedTxn>(),
-        "ConsumerGroupCurrentMemberAssignmentKey" => run.run::<consumer_group_current_member_assignment_key::ConsumerGroupCurrentMemberAssignmentKey>(),
         "ConsumerGroupCurrentMemberAssignmentValue" => run.run::<consumer_group_current_member_assignment_value::ConsumerGroupCurrentMemberAssignmentValue>(),
         "ConsumerGroupMemberMetadataKey" => run.run::<consumer_group_member_metadata_key::ConsumerGroupMemberMetadataKey>(),
         "ConsumerGroupMemberMetadataValue" => run.run::<consumer_group_member_metadata_value::ConsumerGroupMemberMetadataValue>(),
         "ConsumerGroupMetadataKey" => run.run::<consumer_group_metadata_key::ConsumerGroupMetadataKey>(),
         "ConsumerGroupMetadataValue" => run.run::<consumer_group_metadata_value::ConsumerGroupMetadataValue>(),
-        "ConsumerGroupRegularExpressionKey" => run.run::<consumer_group_regular_expression_key::ConsumerGroupRegularExpressionKey>(),
         "ConsumerGroupRegularExpressionValue" => run.run::<consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue>(),
-        "ConsumerGroupTargetAssignmentMemberKey" => run.run::<consumer_group_target_assignment_member_key::ConsumerGroupTargetAssignmentMemberKey>(),
         "ConsumerGroupTargetAssignmentMemberValue" => run.run::<consumer_group_target_assignment_member_value::ConsumerGroupTargetAssignmentMemberValue>(),
-        "ConsumerGroupTargetAssignmentMetadataKey" => run.run::<consumer_group_target_assignment_metadata_key::ConsumerGroupTargetAssignmentMetadataKey>(),
         "ConsumerGroupTargetAssignmentMetadataValue" => run.run::<consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue>(),
         "ConsumerProtocolAssignment" => run.run::<consumer_protocol_assignment::ConsumerProtocolAssignment>(),
         "ConsumerProtocolSubscription" => run.run::<consumer_protocol_subscription::ConsumerProtocolSubscription>(),
         "GroupMetadataKey" => run.run::<group_metadata_key::GroupMetadataKey>(),
         "GroupMetadataValue" => run.run::<group_metadata_value::GroupMetadataValue>(),
-        "LegacyOffsetCommitKey" => run.run::<legacy_offset_commit_key::LegacyOffsetCommitKey>(),
         "OffsetCommitKey" => run.run::<offset_commit_key::OffsetCommitKey>(),
         "OffsetCommitValue" => run.run::<offset_commit_value::OffsetCommitValue>(),
         "RequestHeader" => run.run::<request_header::RequestHeader>(),
         "ResponseHeader" => run.run::<response_header::ResponseHeader>(),
         "StreamsGroupCurrentMemberAssignmentValue" => run.run::<streams_group_current_member_assignment_value::StreamsGroupCurrentMemberAssignmentValue>(),
-        "StreamsGroupMemberMetadataKey" => run.run::<streams_group_member_metadata_key::StreamsGroupMemberMetadataKey>(),
         "StreamsGroupMemberMetadataValue" => run.run::<streams_group_member_metadata_value::StreamsGroupMemberMetadataValue>(),
-        "StreamsGroupMetadataKey" => run.run::<streams_group_metadata_key::StreamsGroupMetadataKey>(),
         "StreamsGroupMetadataValue" => run.run::<streams_group_metadata_value::StreamsGroupMetadataValue>(),
         "StreamsGroupTargetAssignmentMemberValue" => run.run::<streams_group_target_assignment_member_value::StreamsGroupTargetAssignmentMemberValue>(),
         "StreamsGroupTargetAssignmentMetadataValue" => run.run::<streams_group_target_assignment_metadata_value::StreamsGroupTargetAssignmentMetadataValue>(),

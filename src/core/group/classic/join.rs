@@ -64,37 +64,31 @@ pub(crate) fn join_error(member_id: Str, error: ErrorCode) -> JoinGroupResponse 
 }
 
 impl ClassicGroup {
-    /// Handles a JoinGroup. The response is sent at once or when the join phase ends.
-    pub(crate) fn join(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) {
+    /// Handles a JoinGroup. Unless it fails, the response is sent at once or when the join phase ends.
+    pub(crate) fn join(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) -> Result<(), ErrorCode> {
         let request = join.request;
         let id = &request.member_id;
-        if !self.has_room(join, context) {
+        if !self.admits(join, context) {
             self.remove(id);
-            context.reply(
-                join.reply_to,
-                GroupReply::Join(join_error(Str::EMPTY, ErrorCode::GroupMaxSizeReached)),
-            );
+            return Err(ErrorCode::GroupMaxSizeReached);
         } else if !self.supports_protocols(&request.protocol_type, request) {
-            let answer = join_error(id.clone(), ErrorCode::InconsistentGroupProtocol);
-            context.reply(join.reply_to, GroupReply::Join(answer));
+            return Err(ErrorCode::InconsistentGroupProtocol);
         } else if !context.ledger.has_room(&self.id, self.growth(join)) {
-            let answer = join_error(id.clone(), ErrorCode::CoordinatorNotAvailable);
-            context.reply(join.reply_to, GroupReply::Join(answer));
+            return Err(ErrorCode::CoordinatorNotAvailable);
         } else if id.is_empty() {
             self.join_new(join, context);
         } else if self.pending_join.contains(id) && request.group_instance_id.is_none() {
             self.add_and_rebalance(join, id.detached(), context);
         } else {
-            match self.check_member(id, join.instance()) {
-                Err(error) => context.reply(join.reply_to, GroupReply::Join(join_error(id.clone(), error))),
-                Ok(()) => self.rejoin(join, context),
-            }
+            self.check_member(id, join.instance())?;
+            return self.rejoin(join, context);
         }
+        Ok(())
     }
 
-    /// Whether the group has room for a joining member. During the join phase, only members that have already joined
+    /// Whether the group may take a joining member. During the join phase, only members that have already joined
     /// count. So after `group.max.size` is lowered, the members that rejoin last are rejected.
-    fn has_room(&self, join: &Join<'_>, context: &mut StepContext<'_>) -> bool {
+    fn admits(&self, join: &Join<'_>, context: &mut StepContext<'_>) -> bool {
         let id = join.request.member_id.as_str();
         let counted = match self.state {
             ClassicGroupState::Empty => 0,
@@ -196,39 +190,28 @@ impl ClassicGroup {
     }
 
     /// Handles a JoinGroup from a known member.
-    fn rejoin(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) {
+    fn rejoin(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) -> Result<(), ErrorCode> {
         let id = &join.request.member_id;
-        let Some(member) = self.members.get(id) else { return };
-        let same = member.protocols == join.protocols();
-        match self.state {
-            // The member's protocols are unchanged, so it may just have missed the first response. Return the current
-            // generation.
-            ClassicGroupState::CompletingRebalance if same => {
-                let answer = self.join_response(id, self.is_leader(id), false);
-                context.reply(join.reply_to, GroupReply::Join(answer));
-            }
+        let same = self.members.get(id).is_some_and(|member| member.protocols == join.protocols());
+        let is_current = match self.state {
+            ClassicGroupState::Empty => return Err(ErrorCode::UnknownMemberId),
+            ClassicGroupState::PreparingRebalance => false,
+            // A member with unchanged protocols may just have missed the first response.
+            ClassicGroupState::CompletingRebalance => same,
             // The leader rejoins to ask for a new assignment: the topics may have changed.
-            ClassicGroupState::Stable if same && !self.is_leader(id) => {
-                let answer = self.join_response(id, false, false);
-                context.reply(join.reply_to, GroupReply::Join(answer));
-            }
-            ClassicGroupState::PreparingRebalance
-            | ClassicGroupState::CompletingRebalance
-            | ClassicGroupState::Stable => {
-                // Rejoining during a join phase is not the cause of the rebalance.
-                if self.state != ClassicGroupState::PreparingRebalance {
-                    self.add_rebalance_cause(id, RebalanceReason::Rejoined, context);
-                }
-                self.update(id, join, context);
-                self.rebalance_or_complete(context);
-            }
-            ClassicGroupState::Empty => {
-                context.reply(
-                    join.reply_to,
-                    GroupReply::Join(join_error(id.clone(), ErrorCode::UnknownMemberId)),
-                );
-            }
+            ClassicGroupState::Stable => same && !self.is_leader(id),
+        };
+        if is_current {
+            context.reply(join.reply_to, GroupReply::Join(self.join_response(id, self.is_leader(id), false)));
+            return Ok(());
         }
+        // Rejoining during a join phase is not the cause of the rebalance.
+        if self.state != ClassicGroupState::PreparingRebalance {
+            self.add_rebalance_cause(id, RebalanceReason::Rejoined, context);
+        }
+        self.update(id, join, context);
+        self.rebalance_or_complete(context);
+        Ok(())
     }
 
     fn update(&mut self, id: &str, join: &Join<'_>, context: &mut StepContext<'_>) {
@@ -249,13 +232,8 @@ impl ClassicGroup {
     fn replace_static(&mut self, join: &Join<'_>, old: &str, new: Str, context: &mut StepContext<'_>) {
         let leader_before = self.leader.clone();
         context.timers.cancel(&self.session_timer(old));
+        self.fail_requests_of(old, old.into(), ErrorCode::FencedInstanceId, context);
         let Some(mut member) = self.members.remove(old) else { return };
-        if let Some(reply_to) = member.joining.take() {
-            context.reply(reply_to, GroupReply::Join(join_error(old.into(), ErrorCode::FencedInstanceId)));
-        }
-        if let Some(reply_to) = member.syncing.take() {
-            context.reply(reply_to, GroupReply::Sync(super::sync::sync_error(ErrorCode::FencedInstanceId)));
-        }
         if self.pending_sync.remove(old) {
             self.pending_sync.insert(new.clone());
         }

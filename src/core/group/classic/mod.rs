@@ -24,6 +24,7 @@ use members::{ClassicMember, ClassicMembers};
 use ringlog_base::memory::name_hash;
 use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_wire::Str;
+use ringlog_wire::generated::HeartbeatRequest;
 use ringlog_wire::generated::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 pub(super) use sync::sync_error;
 
@@ -216,94 +217,46 @@ impl ClassicGroup {
 
     pub(super) fn heartbeat(
         &mut self,
-        member: &str,
-        instance: Option<&str>,
-        generation: i32,
-        context: &mut StepContext<'_>,
-    ) -> ErrorCode {
-        if let Err(error) = self.check_member(member, instance) {
-            return error;
-        }
-        if generation != self.generation {
-            return ErrorCode::IllegalGeneration;
-        }
-        match self.state {
-            ClassicGroupState::Empty => ErrorCode::UnknownMemberId,
-            ClassicGroupState::PreparingRebalance => {
-                self.renew_session(member, context);
-                ErrorCode::RebalanceInProgress
-            }
-            ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => {
-                self.renew_session(member, context);
-                ErrorCode::None
-            }
-        }
-    }
-
-    /// Checks whether a member may commit offsets in a transaction. Old clients send no member ID (KIP-447). A
-    /// rebalance in progress doesn't matter.
-    pub(super) fn check_commit_in_transaction(
-        &mut self,
-        member: &str,
-        instance: Option<&str>,
-        generation: i32,
+        request: &HeartbeatRequest,
         context: &mut StepContext<'_>,
     ) -> Result<(), ErrorCode> {
-        if generation >= 0 || !member.is_empty() || instance.is_some() {
-            if generation < 0 && self.state == ClassicGroupState::Empty {
-                return Ok(());
-            }
-            self.check_member(member, instance)?;
-            if generation != self.generation {
-                return Err(ErrorCode::IllegalGeneration);
-            }
-            self.renew_session(member, context);
+        self.check_member(&request.member_id, request.group_instance_id.as_deref())?;
+        if request.generation_id != self.generation {
+            return Err(ErrorCode::IllegalGeneration);
         }
-        Ok(())
+        self.renew_session(&request.member_id, context);
+        match self.state {
+            ClassicGroupState::Empty => Err(ErrorCode::UnknownMemberId),
+            ClassicGroupState::PreparingRebalance => Err(ErrorCode::RebalanceInProgress),
+            ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => Ok(()),
+        }
     }
 
-    /// Checks whether a member may commit offsets. A commit also renews the member's session.
+    /// Checks whether a member may commit offsets. A commit also renews the member's session. In a transaction a rebalance
+    /// doesn't matter, and old clients send no member ID (KIP-447).
     pub(super) fn check_commit(
         &mut self,
-        member: &str,
-        instance: Option<&str>,
-        generation: i32,
+        (member, instance, generation): (&str, Option<&str>, i32),
+        is_in_transaction: bool,
         context: &mut StepContext<'_>,
     ) -> Result<(), ErrorCode> {
+        let is_nobody = generation < 0 && member.is_empty() && instance.is_none();
         // The commit is from a tool, or from a consumer that assigns its partitions itself.
-        if generation < 0 && self.state == ClassicGroupState::Empty {
+        if generation < 0 && self.is_empty() || is_nobody && is_in_transaction {
             return Ok(());
         }
-        if generation >= 0 || !member.is_empty() || instance.is_some() {
-            self.check_member(member, instance)?;
-            if generation != self.generation {
-                return Err(ErrorCode::IllegalGeneration);
-            }
-        } else if self.state != ClassicGroupState::Empty {
+        if is_nobody {
             return Err(ErrorCode::UnknownMemberId);
         }
-        match self.state {
-            ClassicGroupState::CompletingRebalance => Err(ErrorCode::RebalanceInProgress),
-            ClassicGroupState::Stable | ClassicGroupState::PreparingRebalance => {
-                self.renew_session(member, context);
-                Ok(())
-            }
-            ClassicGroupState::Empty => Ok(()),
+        self.check_member(member, instance)?;
+        if generation != self.generation {
+            return Err(ErrorCode::IllegalGeneration);
         }
-    }
-
-    /// Checks whether the group may be deleted.
-    pub(super) fn check_delete(&self) -> Result<(), ErrorCode> {
-        if self.state == ClassicGroupState::Empty { Ok(()) } else { Err(ErrorCode::NonEmptyGroup) }
-    }
-
-    /// Checks whether single offsets of the group may be deleted.
-    pub(super) fn check_offset_delete(&self) -> Result<(), ErrorCode> {
-        if self.state == ClassicGroupState::Empty || self.has_consumer_protocol_type() {
-            Ok(())
-        } else {
-            Err(ErrorCode::NonEmptyGroup)
+        if self.state == ClassicGroupState::CompletingRebalance && !is_in_transaction {
+            return Err(ErrorCode::RebalanceInProgress);
         }
+        self.renew_session(member, context);
+        Ok(())
     }
 
     /// Whether a member subscribes to this topic. If the subscription of a group of consumers is unknown, the answer is
@@ -332,7 +285,7 @@ impl ClassicGroup {
 
     /// The response to DescribeGroups.
     pub(super) fn describe(&self) -> DescribedGroup {
-        let stable = self.protocol.clone().filter(|_| self.state == ClassicGroupState::Stable);
+        let stable = if self.state == ClassicGroupState::Stable { self.protocol.clone() } else { None };
         let member = |member: &ClassicMember| DescribedGroupMember {
             member_id: member.id.clone(),
             group_instance_id: member.instance.clone(),

@@ -1,6 +1,6 @@
 //! The phases of a rebalance: which members the coordinator waits for, and for how long.
 
-use super::{ClassicGroup, ClassicGroupState};
+use super::{ClassicGroup, ClassicGroupState, join_error, sync_error};
 use crate::call::GroupReply;
 use crate::coordinator::StepContext;
 use crate::rebalance_history::RebalanceReason;
@@ -191,31 +191,28 @@ impl ClassicGroup {
     pub(super) fn dismiss(&mut self, id: &str, reason: RebalanceReason, context: &mut StepContext<'_>) {
         self.add_rebalance_cause(id, reason, context);
         context.timers.cancel(&self.session_timer(id));
-        let reply_tos = self.members.change(id, |member| (member.joining.take(), member.syncing.take()));
-        if let Some((joining, syncing)) = reply_tos {
-            if let Some(reply_to) = joining {
-                let answer = super::join::join_error(Str::EMPTY, ErrorCode::UnknownMemberId);
-                context.reply(reply_to, GroupReply::Join(answer));
-            }
-            if let Some(reply_to) = syncing {
-                context
-                    .reply(reply_to, GroupReply::Sync(super::sync::sync_error(ErrorCode::UnknownMemberId)));
-            }
-        }
+        self.fail_requests_of(id, Str::EMPTY, ErrorCode::UnknownMemberId, context);
         self.remove(id);
     }
 
     /// Answers all pending requests with this error, because the coordinator closes or the group is replaced.
     pub(crate) fn fail_pending_requests(&mut self, error: ErrorCode, context: &mut StepContext<'_>) {
         for id in self.members.ids() {
-            let reply_tos = self.members.change(&id, |member| (member.joining.take(), member.syncing.take()));
-            let Some((joining, syncing)) = reply_tos else { continue };
-            if let Some(reply_to) = joining {
-                context.reply(reply_to, GroupReply::Join(super::join::join_error(id, error)));
-            }
-            if let Some(reply_to) = syncing {
-                context.reply(reply_to, GroupReply::Sync(super::sync::sync_error(error)));
-            }
+            self.fail_requests_of(&id, id.clone(), error, context);
         }
+    }
+
+    /// Fails a member's pending JoinGroup and SyncGroup. The former's response has the member ID `shown`.
+    pub(super) fn fail_requests_of(
+        &mut self,
+        id: &str,
+        shown: Str,
+        error: ErrorCode,
+        context: &mut StepContext<'_>,
+    ) {
+        let taken = self.members.change(id, |member| (member.joining.take(), member.syncing.take()));
+        let (joining, syncing) = taken.unwrap_or_default();
+        context.out.replies.extend(joining.map(|to| (to, GroupReply::Join(join_error(shown, error)))));
+        context.out.replies.extend(syncing.map(|to| (to, GroupReply::Sync(sync_error(error)))));
     }
 }

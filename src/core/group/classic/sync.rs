@@ -19,40 +19,32 @@ fn differs(said: Option<&Str>, known: Option<&Str>) -> bool {
 }
 
 impl ClassicGroup {
-    /// Handles a SyncGroup. A follower's response waits for the leader's assignments.
+    /// Handles a SyncGroup. Returns no response while the member waits for the leader's assignments to be durable.
     pub(crate) fn sync(
         &mut self,
         reply_to: ReplyTo,
         request: &SyncGroupRequest,
         context: &mut StepContext<'_>,
-    ) {
-        if let Err(error) = self.check_sync(request) {
-            return context.reply(reply_to, GroupReply::Sync(sync_error(error)));
-        }
+    ) -> Result<Option<SyncGroupResponse>, ErrorCode> {
         let id = &request.member_id;
-        match self.state {
-            ClassicGroupState::Empty => {
-                context.reply(reply_to, GroupReply::Sync(sync_error(ErrorCode::UnknownMemberId)))
-            }
-            ClassicGroupState::PreparingRebalance => {
-                context.reply(reply_to, GroupReply::Sync(sync_error(ErrorCode::RebalanceInProgress)));
-            }
-            ClassicGroupState::CompletingRebalance => {
-                let older = self.members.change(id, |member| member.syncing.replace(reply_to));
-                if let Some(Some(older)) = older {
-                    context.reply(older, GroupReply::Sync(sync_error(ErrorCode::RebalanceInProgress)));
-                }
-                self.remove_pending_sync(id, context);
-                if self.is_leader(id) {
-                    self.apply_assignments(request, context);
-                }
-            }
-            ClassicGroupState::Stable => {
-                self.remove_pending_sync(id, context);
-                let answer = self.sync_response(id);
-                context.reply(reply_to, GroupReply::Sync(answer));
-            }
+        self.check_sync(request)?;
+        if self.state == ClassicGroupState::PreparingRebalance {
+            return Err(ErrorCode::RebalanceInProgress);
         }
+        self.pending_sync.remove(id);
+        if self.pending_sync.is_empty() {
+            context.timers.cancel(&Timer::Sync(self.id.clone()));
+        }
+        if self.state == ClassicGroupState::Stable {
+            return Ok(Some(self.sync_response(id)));
+        }
+        if let Some(Some(older)) = self.members.change(id, |member| member.syncing.replace(reply_to)) {
+            context.reply(older, GroupReply::Sync(sync_error(ErrorCode::RebalanceInProgress)));
+        }
+        if self.is_leader(id) {
+            self.apply_assignments(request, context);
+        }
+        Ok(None)
     }
 
     fn check_sync(&self, request: &SyncGroupRequest) -> Result<(), ErrorCode> {
@@ -66,13 +58,6 @@ impl ClassicGroup {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
         Ok(())
-    }
-
-    fn remove_pending_sync(&mut self, id: &str, context: &mut StepContext<'_>) {
-        self.pending_sync.remove(id);
-        if self.pending_sync.is_empty() {
-            context.timers.cancel(&Timer::Sync(self.id.clone()));
-        }
     }
 
     /// Stores the assignments and sends them to the waiting members. The responses are sent once the record is durable.
@@ -90,16 +75,14 @@ impl ClassicGroup {
             self.members.change(&id, |member| member.assignment = assignment);
         }
         let record = self.record();
-        if !context.record_fits(&self.id, record.bytes()) {
+        let fits = context.record_fits(&self.id, record.bytes());
+        if !fits || !context.ledger.has_room(&self.id, self.members.bytes().saturating_sub(before)) {
             // As in Kafka, no member gets an assignment, and the group rebalances.
-            self.fail_syncs(ErrorCode::UnknownServerError, context);
-            self.prepare_rebalance(context);
-            return;
-        }
-        if !context.ledger.has_room(&self.id, self.members.bytes().saturating_sub(before)) {
-            self.fail_syncs(ErrorCode::CoordinatorNotAvailable, context);
-            self.prepare_rebalance(context);
-            return;
+            self.fail_syncs(
+                if fits { ErrorCode::CoordinatorNotAvailable } else { ErrorCode::UnknownServerError },
+                context,
+            );
+            return self.prepare_rebalance(context);
         }
         context.out.records.push(record);
         self.enter(ClassicGroupState::Stable, context.now.wall_ms);

@@ -4,7 +4,7 @@
 
 use super::members::{ConsumerMember, MEMBER_BYTES, Members};
 use super::{ConsumerGroup, MemberAssignment, OwnedPartitions, Topics, name_bytes};
-use crate::classic::{Join, KNOWN_MEMBER_ID_FROM};
+use crate::classic::{Join, KNOWN_MEMBER_ID_FROM, join_error};
 use crate::coordinator::StepContext;
 use crate::migration::{self, CONSUMER, ClassicAssignment, ClassicMemberSettings};
 use crate::rebalance_history::RebalanceReason;
@@ -14,7 +14,6 @@ use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_wire::Str;
 use ringlog_wire::generated::leave_group_request::MemberIdentity;
-use ringlog_wire::generated::leave_group_response::MemberResponse;
 use ringlog_wire::generated::{HeartbeatRequest, JoinGroupResponse, SyncGroupRequest, SyncGroupResponse};
 
 impl ConsumerGroup {
@@ -39,12 +38,7 @@ impl ConsumerGroup {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
         if asks_for_id && join.instance().is_none() && join.version >= KNOWN_MEMBER_ID_FROM {
-            return Ok(JoinGroupResponse {
-                error_code: ErrorCode::MemberIdRequired.code(),
-                member_id: id,
-                protocol_name: None,
-                ..Default::default()
-            });
+            return Ok(join_error(id, ErrorCode::MemberIdRequired));
         }
         // A consumer sends the same subscription with each of its protocols, so the first is enough.
         let Some(subscription) = protocols.first().and_then(|(_, bytes)| migration::subscription(bytes))
@@ -177,7 +171,7 @@ impl ConsumerGroup {
         &mut self,
         members: &[MemberIdentity],
         context: &mut StepContext<'_>,
-    ) -> Vec<MemberResponse> {
+    ) -> Vec<ErrorCode> {
         let mut gone = Vec::new();
         let answers = members.iter().map(|asked| {
             let found = match asked.group_instance_id.as_deref() {
@@ -187,13 +181,7 @@ impl ConsumerGroup {
                 }
                 instance => self.members().find(&asked.member_id, instance),
             };
-            let error = found.map(|member| gone.push(member.id.clone())).err();
-            MemberResponse {
-                // The admin client looks for its result by the IDs that it has sent.
-                member_id: asked.member_id.clone(),
-                group_instance_id: asked.group_instance_id.clone(),
-                error_code: error.unwrap_or_default().code(),
-            }
+            found.map(|member| gone.push(member.id.clone())).err().unwrap_or_default()
         });
         let answers = answers.collect();
         self.fence_all(&gone, RebalanceReason::Left, context);

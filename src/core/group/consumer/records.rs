@@ -4,20 +4,18 @@ use super::members::ConsumerMember;
 use super::{MemberAssignment, OwnedPartitions};
 use crate::migration::ClassicMemberSettings;
 use crate::reconcile::{CurrentAssignment, MemberState};
-use crate::record::{GroupRecord, decode_value, encode_versioned};
+use crate::record::{GroupRecord, decode_key, decode_value, encode_versioned, tombstone};
 use bytes::Bytes;
 use ringlog_base::{SortedMap, SortedSet, TopicId};
 use ringlog_wire::generated::consumer_group_current_member_assignment_value::TopicPartitions;
 use ringlog_wire::generated::consumer_group_member_metadata_value::{ClassicMemberMetadata, ClassicProtocol};
 use ringlog_wire::generated::consumer_group_target_assignment_member_value::TopicPartition;
 use ringlog_wire::generated::{
-    ConsumerGroupCurrentMemberAssignmentKey, ConsumerGroupCurrentMemberAssignmentValue,
-    ConsumerGroupMemberMetadataKey, ConsumerGroupMemberMetadataValue, ConsumerGroupMetadataKey,
-    ConsumerGroupMetadataValue, ConsumerGroupRegularExpressionKey, ConsumerGroupRegularExpressionValue,
-    ConsumerGroupTargetAssignmentMemberKey, ConsumerGroupTargetAssignmentMemberValue,
-    ConsumerGroupTargetAssignmentMetadataKey, ConsumerGroupTargetAssignmentMetadataValue,
+    ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue, ConsumerGroupMetadataValue,
+    ConsumerGroupRegularExpressionValue, ConsumerGroupTargetAssignmentMemberValue,
+    ConsumerGroupTargetAssignmentMetadataValue,
 };
-use ringlog_wire::{Decode, DecodeError, Encode, Reader, Str};
+use ringlog_wire::{DecodeError, Encode, Reader, Str};
 
 /// The record types. Every record key starts with its type (the schema's `apiKey`).
 const EPOCH: i16 = 3;
@@ -55,30 +53,19 @@ pub(crate) fn decode_consumer_record(
     key: &mut Reader,
     bytes: Option<Bytes>,
 ) -> Result<Option<ConsumerGroupRecord>, DecodeError> {
-    let is_tombstone = bytes.is_none();
-    let (group, change) = match kind {
-        EPOCH => (ConsumerGroupMetadataKey::decode(key, 0)?.group_id, Change::Epoch(decode_value(bytes)?)),
-        MEMBER => {
-            let ConsumerGroupMemberMetadataKey { group_id, member_id } = Decode::decode(key, 0)?;
-            (group_id, Change::Member(member_id, decode_value(bytes)?))
-        }
-        TARGET_EPOCH => {
-            let ConsumerGroupTargetAssignmentMetadataKey { group_id } = Decode::decode(key, 0)?;
-            (group_id, Change::TargetEpoch(decode_value(bytes)?))
-        }
-        TARGET => {
-            let ConsumerGroupTargetAssignmentMemberKey { group_id, member_id } = Decode::decode(key, 0)?;
-            (group_id, Change::Target(member_id, decode_value(bytes)?.map(read_target)))
-        }
-        CURRENT => {
-            let ConsumerGroupCurrentMemberAssignmentKey { group_id, member_id } = Decode::decode(key, 0)?;
-            (group_id, Change::Current(member_id, decode_value(bytes)?.map(read_current)))
-        }
-        REGEX => {
-            let ConsumerGroupRegularExpressionKey { group_id, regular_expression } = Decode::decode(key, 0)?;
-            (group_id, Change::Regex(regular_expression, decode_value(bytes)?))
-        }
+    let (group, name) = match kind {
+        EPOCH | TARGET_EPOCH => decode_key(key, false)?,
+        MEMBER | TARGET | CURRENT | REGEX => decode_key(key, true)?,
         _ => return Ok(None),
+    };
+    let is_tombstone = bytes.is_none();
+    let change = match kind {
+        EPOCH => Change::Epoch(decode_value(bytes)?),
+        TARGET_EPOCH => Change::TargetEpoch(decode_value(bytes)?),
+        MEMBER => Change::Member(name, decode_value(bytes)?),
+        TARGET => Change::Target(name, decode_value(bytes)?.map(read_target)),
+        CURRENT => Change::Current(name, decode_value(bytes)?.map(read_current)),
+        _ => Change::Regex(name, decode_value(bytes)?),
     };
     Ok(Some(ConsumerGroupRecord { group, is_tombstone, change }))
 }
@@ -95,22 +82,14 @@ pub(super) enum Key {
 
 impl Key {
     pub(super) fn tombstone(self, group: &Str) -> GroupRecord {
-        let group_id = group.clone();
-        let (kind, key): (i16, &dyn Encode) = match self {
-            Key::Epoch => (EPOCH, &ConsumerGroupMetadataKey { group_id }),
-            Key::Member(member_id) => (MEMBER, &ConsumerGroupMemberMetadataKey { group_id, member_id }),
-            Key::TargetEpoch => (TARGET_EPOCH, &ConsumerGroupTargetAssignmentMetadataKey { group_id }),
-            Key::Target(member_id) => {
-                (TARGET, &ConsumerGroupTargetAssignmentMemberKey { group_id, member_id })
-            }
-            Key::Current(member_id) => {
-                (CURRENT, &ConsumerGroupCurrentMemberAssignmentKey { group_id, member_id })
-            }
-            Key::Regex(regular_expression) => {
-                (REGEX, &ConsumerGroupRegularExpressionKey { group_id, regular_expression })
-            }
-        };
-        GroupRecord { key: encode_versioned(kind, key, 0), value: None }
+        match &self {
+            Key::Epoch => tombstone(EPOCH, group, None),
+            Key::TargetEpoch => tombstone(TARGET_EPOCH, group, None),
+            Key::Member(id) => tombstone(MEMBER, group, Some(id)),
+            Key::Target(id) => tombstone(TARGET, group, Some(id)),
+            Key::Current(id) => tombstone(CURRENT, group, Some(id)),
+            Key::Regex(regex) => tombstone(REGEX, group, Some(regex)),
+        }
     }
 
     fn record(self, group: &Str, value: &dyn Encode) -> GroupRecord {

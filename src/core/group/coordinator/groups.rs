@@ -37,7 +37,7 @@ pub(super) enum Group {
 /// All groups of a coordinator. The kinds share one namespace of IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Groups {
-    /// The groups are boxed, because half of the room in a map may be unused.
+    /// The groups are boxed, because half of the capacity of a map may be unused.
     by_id: SortedMap<Str, Box<Group>>,
 }
 
@@ -46,7 +46,7 @@ impl Groups {
         self.by_id.get(id).map(Box::as_ref)
     }
 
-    fn get_mut(&mut self, id: &str) -> Option<&mut Group> {
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Group> {
         self.by_id.get_mut(id).map(Box::as_mut)
     }
 
@@ -100,6 +100,10 @@ impl Groups {
         self.by_id.values().map(Box::as_ref)
     }
 
+    pub(super) fn shares(&self) -> impl Iterator<Item = &ShareGroup> {
+        self.iter().filter_map(|it| if let Group::Share(it) = it { Some(it) } else { None })
+    }
+
     /// A copy of the IDs, for loops that change the groups.
     pub(super) fn ids(&self) -> Vec<Str> {
         self.by_id.keys().cloned().collect()
@@ -114,6 +118,14 @@ impl Groups {
         self.by_id.remove(id).map(|group| *group)
     }
 
+    /// Undoes an `insert` that has returned `before`. Returns the group that was inserted.
+    pub(super) fn put_back(&mut self, id: &str, before: Option<Group>) -> Option<Group> {
+        match before {
+            Some(group) => self.insert(group),
+            None => self.remove(id),
+        }
+    }
+
     /// Removes a group if it uses the consumer protocol.
     pub(super) fn remove_consumer(&mut self, id: &str) -> Option<ConsumerGroup> {
         self.consumer(id)?;
@@ -126,11 +138,6 @@ impl Groups {
         if !self.contains(id) {
             self.insert(Group::Classic(ClassicGroup::new(id.detached(), wall_ms)));
         }
-    }
-
-    /// Changes a group. `None` if the group doesn't exist.
-    pub(super) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
-        self.get_mut(id).map(change)
     }
 }
 
@@ -215,15 +222,6 @@ impl Group {
         }
     }
 
-    /// Fails the requests that wait for other members.
-    pub(super) fn fail_pending_requests(&mut self, error: ErrorCode, context: &mut StepContext<'_>) {
-        match self {
-            Group::Classic(group) => group.fail_pending_requests(error, context),
-            // These groups answer every request at once.
-            Group::Consumer(_) | Group::Share(_) | Group::Streams(_) => {}
-        }
-    }
-
     /// The member that reads each partition, if the coordinator knows it. Deleted topics are left out.
     pub(super) fn owners(&self, topics: &Topics) -> Option<PartitionOwners> {
         match self {
@@ -277,22 +275,22 @@ impl Group {
         }
     }
 
-    /// Checks whether the group may be deleted.
-    pub(super) fn check_delete(&self) -> Result<(), ErrorCode> {
+    pub(super) fn has_members(&self) -> bool {
         match self {
-            Group::Classic(group) => group.check_delete(),
-            Group::Consumer(group) if group.members().is_empty() => Ok(()),
-            Group::Share(group) if group.is_empty() => Ok(()),
-            Group::Streams(group) if group.is_empty() => Ok(()),
-            Group::Consumer(_) | Group::Share(_) | Group::Streams(_) => Err(ErrorCode::NonEmptyGroup),
+            Group::Classic(group) => !group.is_empty(),
+            Group::Consumer(group) => !group.members().is_empty(),
+            Group::Share(group) => !group.is_empty(),
+            Group::Streams(group) => !group.is_empty(),
         }
     }
 
     /// Checks whether single offsets of the group may be deleted.
     pub(super) fn check_offset_delete(&self) -> Result<(), ErrorCode> {
         match self {
-            Group::Classic(group) => group.check_offset_delete(),
-            Group::Consumer(_) | Group::Streams(_) => Ok(()),
+            Group::Classic(it) if !it.is_empty() && !it.has_consumer_protocol_type() => {
+                Err(ErrorCode::NonEmptyGroup)
+            }
+            Group::Classic(_) | Group::Consumer(_) | Group::Streams(_) => Ok(()),
             Group::Share(_) => Err(ErrorCode::GroupIdNotFound),
         }
     }
@@ -322,8 +320,7 @@ impl Group {
     pub(super) fn is_unused(&self) -> bool {
         match self {
             Group::Classic(group) => group.is_empty() && !group.has_pending_members(),
-            Group::Consumer(group) => group.members().is_empty(),
-            Group::Streams(group) => group.is_empty(),
+            Group::Consumer(_) | Group::Streams(_) => !self.has_members(),
             Group::Share(_) => false,
         }
     }

@@ -1,43 +1,51 @@
 //! The coordinator's state machine for one partition of `__consumer_offsets`. It passes each event to the group
 //! concerned, and holds responses back until the records that they depend on are durable.
+//!
+//! The coordinator owns the state, and lends each part what that part needs.
+//!
+//! | part | gets | duty |
+//! |---|---|---|
+//! | `classic`, `consumer`, `streams`, `share` | `Membership` | the requests of one protocol |
+//! | `migrate`, `commit` | `Membership` | changes a group's protocol; checks who may commit |
+//! | `offsets` | `OffsetStore` | commits, deletes and packs offsets |
+//! | `view` | `GroupView` | lists for clients and operators |
+//! | `retention` | the coordinator | removes what has expired, in short steps |
 
-mod admin;
+mod classic;
 mod commit;
 mod consumer;
-mod fetch;
 mod groups;
-mod idle;
-mod member;
+mod membership;
 mod memory;
 mod migrate;
-mod mirrored;
-mod operator_queries;
+mod offsets;
+mod replies;
 mod retention;
-mod reversed;
 mod share;
 mod streams;
 #[cfg(test)]
 mod tests;
-mod transactional;
-mod uncommitted;
+mod view;
 
 use super::call::{GroupOp, GroupReply, ReplyTo};
 use super::classic::{ClassicGroup, Join};
 use super::consumer::{ConsumerGroup, ConsumerHeartbeat, Topics};
 use super::job::GroupJob;
-use super::offsets::CommittedOffsets;
-use super::rebalance_history::{RebalanceCause, RebalanceHistories, RebalanceHistory};
+use super::offsets::{CommittedOffsets, OffsetKey};
+use super::rebalance_history::RebalanceCause;
 use super::record::{DecodedRecord, GroupRecord, decode_record};
 use super::settings::{GroupSettings, Now};
-use super::streams::StreamsGroup;
 use super::timers::{Timer, Timers};
 use bytes::Bytes;
 use groups::{Group, Groups};
-pub use operator_queries::{Activity, CommittedOffset, Listing};
+use memory::Accounts;
+use replies::PendingReplies;
 use ringlog_base::memory::Ledger;
-use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
+use ringlog_base::{Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset, ProducerId, SortedSet};
+use ringlog_share::call::{ShareGroupReply, ShareRequest};
+use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
 use ringlog_wire::{DecodeError, Str};
-use std::collections::VecDeque;
+pub use view::{Activity, CommittedOffset, GroupView, Listing};
 
 /// Changes of topics. Only group coordinators receive these events.
 #[derive(Clone, Debug)]
@@ -97,29 +105,19 @@ impl StepContext<'_> {
 
 /// The coordinator of all groups of one partition of `__consumer_offsets`. It lives on the shard that owns the
 /// partition.
-#[derive(Debug)]
 pub struct GroupCoordinator {
     settings: GroupSettings,
     groups: Groups,
     topics: Topics,
     offsets: CommittedOffsets,
-    /// The recent rebalances of each group since this coordinator was loaded.
-    rebalance_histories: RebalanceHistories,
-    /// The memory that is charged for each group.
-    ledger: Ledger<Str>,
-    /// The groups that may be packed, by the time of their last use. A group may have got members since.
-    idle: ringlog_base::Timers<Str>,
+    accounts: Accounts,
     removal: retention::Removal,
     timers: Timers,
     /// The output of the step in progress.
-    output: Output,
-    /// Responses that wait until the log is durable up to their offset, in order.
-    pending_replies: VecDeque<(Offset, ReplyTo, GroupReply)>,
+    out: Output,
+    replies: PendingReplies,
     /// The broker is shutting down.
     is_closing: bool,
-    /// The log end offset.
-    appended: Offset,
-    durable: Offset,
 }
 
 impl GroupCoordinator {
@@ -127,21 +125,27 @@ impl GroupCoordinator {
     #[must_use]
     pub fn new(settings: GroupSettings) -> Self {
         GroupCoordinator {
-            ledger: Ledger::new(settings.memory.clone()),
+            accounts: Accounts {
+                ledger: Ledger::new(settings.memory.clone()),
+                histories: Default::default(),
+                idle: Default::default(),
+            },
             settings,
             groups: Groups::default(),
             topics: Topics::default(),
             offsets: CommittedOffsets::default(),
-            rebalance_histories: RebalanceHistories::default(),
-            idle: ringlog_base::Timers::default(),
             removal: retention::Removal::default(),
             timers: Timers::default(),
-            output: Output::default(),
-            pending_replies: VecDeque::new(),
+            out: Output::default(),
+            replies: PendingReplies::default(),
             is_closing: false,
-            appended: 0,
-            durable: 0,
         }
+    }
+
+    #[must_use]
+    pub fn view(&self) -> GroupView<'_> {
+        let GroupCoordinator { settings, topics, groups, offsets, accounts, .. } = self;
+        GroupView { settings, topics, groups, offsets, histories: &accounts.histories }
     }
 
     /// Applies one record of the log, in order.
@@ -190,17 +194,20 @@ impl GroupCoordinator {
 
     /// Ends the replay. The log is read up to `end`, which is durable. Requests are accepted from now on.
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut GroupEffects) {
-        (self.appended, self.durable) = (end, end);
+        (self.replies.log_end, self.replies.durable) = (end, end);
         self.offsets.pack_grown();
         for id in self.groups.ids() {
-            self.step_group(&id, now, Group::start);
-            self.open_account(&id);
+            self.members(now).step(&id, Group::start);
+            // A loaded group is charged even if that exceeds the limit.
+            let bytes = self.accounts.bytes_of(&id, &self.groups, &self.offsets);
+            self.accounts.ledger.load(id.as_str(), bytes.unwrap_or(0));
         }
         // Start the rebalance histories last, so that they only use memory that the groups and offsets leave free.
         for id in self.groups.ids() {
             let owners = self.groups.get(&id).and_then(|group| group.owners(&self.topics));
-            self.rebalance_histories.begin(&id, owners, |bytes| idle::can_spare(&self.ledger, &id, bytes));
-            self.settle(&id);
+            let Accounts { histories, ledger, .. } = &mut self.accounts;
+            histories.begin(&id, owners, |bytes| memory::can_spare(ledger, &id, bytes));
+            self.members(now).settle(&id);
         }
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
         self.flush_output(out);
@@ -217,7 +224,17 @@ impl GroupCoordinator {
 
     /// The last group that was refused for its size, since the previous call.
     pub fn take_oversized_group(&mut self) -> Option<Str> {
-        self.output.oversized.take()
+        self.out.oversized.take()
+    }
+
+    /// The share groups that have expired since the previous call.
+    pub fn take_expired_groups(&mut self) -> Vec<Str> {
+        std::mem::take(&mut self.out.expired)
+    }
+
+    /// The calls that keep the states of share groups loaded on their leaders.
+    pub fn share_refreshes(&mut self, now: Now) -> Vec<Call<ShareRequest>> {
+        share::refreshes(&mut self.members(now))
     }
 
     /// When the next `Tick` is due, by the monotonic clock.
@@ -233,28 +250,31 @@ impl GroupCoordinator {
                 let claim = op.claim().map(|(id, user)| (id.clone(), user));
                 if let Some((id, user)) = &claim {
                     if !self.groups.contains(id) {
-                        self.pack_idle(now.mono_ms);
+                        self.offset_store(now).pack_idle();
                     }
-                    self.ledger.bill(id, *user);
+                    self.accounts.ledger.bill(id, *user);
                 }
-                self.request(reply_to, *op, now);
+                let reply = self.request(reply_to, *op, now);
+                self.out.replies.extend(reply.map(|reply| (reply_to, reply)));
                 if let Some((id, _)) = &claim {
-                    self.settle(id);
-                    self.note_use(id, now.mono_ms);
+                    self.members(now).settle(id);
+                    self.accounts.note_use(id, now.mono_ms, &self.groups, &self.offsets, &mut self.timers);
                 }
             }
-            GroupEvent::Durable { upto } => self.durable = self.durable.max(upto),
+            GroupEvent::Durable { upto } => self.replies.durable = self.replies.durable.max(upto),
             GroupEvent::Tick => self.tick(now),
             GroupEvent::Specific(TopicChange::Updated(topics)) => self.topics = topics,
             GroupEvent::Specific(TopicChange::Deleted(topics)) => self.delete_topic_offsets(&topics, now),
-            GroupEvent::Stalled => return self.fail_pending_replies(ErrorCode::CoordinatorNotAvailable, out),
+            GroupEvent::Stalled => {
+                return self.replies.fail(ErrorCode::CoordinatorNotAvailable, Vec::new(), &mut out.replies);
+            }
             GroupEvent::Close => {
                 self.is_closing = true;
                 self.fail_pending_requests(ErrorCode::NotCoordinator, now);
             }
             GroupEvent::Resign(error) => return self.resign(error, now, out),
         }
-        self.pack_after_growth(now.mono_ms);
+        self.offset_store(now).pack_after_growth();
         self.flush_output(out);
     }
 
@@ -262,106 +282,170 @@ impl GroupCoordinator {
     /// responses.
     pub fn finish_job(&mut self, now: Now, mut job: GroupJob, out: &mut GroupEffects) {
         let id = job.group().clone();
-        self.end_sources_at_commits(&id, job.lookups().unwrap_or_default());
-        self.step_group(&id, now, |group, context| group.finish_job(job, context));
+        streams::end_sources_at_commits(&self.offsets, &id, job.lookups().unwrap_or_default());
+        self.members(now).step(&id, |group, context| group.finish_job(job, context));
         self.flush_output(out);
     }
 
     /// Must be called after this step's records were appended. `end` is the new log end offset, and the step's
     /// responses wait until the log is durable up to it.
     pub fn placed(&mut self, end: Offset, out: &mut GroupEffects) {
-        assert!(end >= self.appended, "a log only grows");
-        self.appended = end;
-        self.queue_replies();
-        self.send_durable_replies(out);
+        self.replies.note_appended(end);
+        self.replies.release(&mut self.out.replies, &mut out.replies);
+    }
+
+    /// Must be called after a marker of a producer's transaction was appended. `end` is the new log end offset.
+    pub fn transaction_ended(&mut self, producer: ProducerId, committed: bool, end: Offset, wall_ms: i64) {
+        // Later responses may depend on the marker, so they wait until it is durable.
+        self.replies.note_appended(end);
+        for group in self.end_transaction(producer, committed, wall_ms) {
+            self.accounts.settle(&group, &self.groups, &self.offsets);
+        }
+    }
+
+    /// Returns the groups for which the transaction had offsets.
+    fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) -> SortedSet<Str> {
+        let groups = self.offsets.end_transaction(producer, committed);
+        if committed {
+            groups.iter().for_each(|group| self.groups.ensure_exists(group, wall_ms));
+        }
+        groups
+    }
+
+    /// Applies one record of a transaction's batch, in order.
+    ///
+    /// # Errors
+    /// The record doesn't match the schema of its type.
+    pub fn replay_in_transaction(
+        &mut self,
+        producer: ProducerId,
+        key: Bytes,
+        value: Option<Bytes>,
+    ) -> Result<(), DecodeError> {
+        if let DecodedRecord::Offset { group, topic, partition, value: Some(value) } =
+            decode_record(key, value)?
+        {
+            self.groups.ensure_exists(&group, value.commit_timestamp);
+            let key = OffsetKey { group, topic, partition };
+            self.offsets.put_pending(producer, &key, (&value).into());
+        }
+        Ok(())
+    }
+
+    /// Applies the marker of a transaction, in order.
+    pub fn replay_marker(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) {
+        self.end_transaction(producer, committed, wall_ms);
+        self.offsets.pack_replayed();
     }
 
     /// Passes this step's records to the shard, and queues the responses unless they have to wait for `placed`.
     fn flush_output(&mut self, out: &mut GroupEffects) {
-        out.records.append(&mut self.output.records);
-        out.orders.append(&mut self.output.jobs);
+        out.records.append(&mut self.out.records);
+        out.orders.append(&mut self.out.jobs);
         if out.records.is_empty() {
-            self.queue_replies();
-            self.send_durable_replies(out);
+            self.replies.release(&mut self.out.replies, &mut out.replies);
         }
     }
 
-    fn queue_replies(&mut self) {
-        let upto = self.appended;
-        self.pending_replies
-            .extend(self.output.replies.drain(..).map(|(reply_to, reply)| (upto, reply_to, reply)));
-    }
-
-    fn send_durable_replies(&mut self, out: &mut GroupEffects) {
-        while self.pending_replies.front().is_some_and(|(upto, ..)| *upto <= self.durable) {
-            let (_, reply_to, reply) = self.pending_replies.pop_front().expect("it has a front");
-            out.replies.push((reply_to, reply));
-        }
-    }
-
-    fn request(&mut self, reply_to: ReplyTo, op: GroupOp, now: Now) {
-        if self.is_closing && matches!(op, GroupOp::Join { .. } | GroupOp::Sync(_)) {
-            return self.answer(reply_to, GroupReply::Failed(ErrorCode::NotCoordinator));
-        }
-        match op {
+    /// Passes a request to its part. Returns `None` if a classic group responds itself, perhaps in a later step.
+    fn request(&mut self, reply_to: ReplyTo, op: GroupOp, now: Now) -> Option<GroupReply> {
+        Some(match op {
+            GroupOp::Join { .. } | GroupOp::Sync(_) if self.is_closing => {
+                GroupReply::Failed(ErrorCode::NotCoordinator)
+            }
             GroupOp::Join { request, version, client, uuid } => {
                 let join = Join { reply_to, request: &request, version, client: &client, uuid: &uuid };
-                self.join(&join, now);
+                GroupReply::Join(classic::join(&mut self.members(now), &join)?)
             }
-            GroupOp::Sync(request) => self.sync(reply_to, &request, now),
-            GroupOp::Heartbeat(request) => self.heartbeat(reply_to, &request, now),
-            GroupOp::Leave(request) => self.leave(reply_to, &request, now),
-            GroupOp::Commit { request, version, .. } => self.commit(reply_to, &request, version, now),
-            GroupOp::CommitMirrored { request, reversed_ms, .. } => {
-                self.commit_mirrored(reply_to, &request, &reversed_ms, now)
+            GroupOp::Sync(it) => GroupReply::Sync(classic::sync(&mut self.members(now), reply_to, &it)?),
+            GroupOp::Heartbeat(it) => GroupReply::Heartbeat(classic::heartbeat(&mut self.members(now), &it)),
+            GroupOp::Leave(it) => GroupReply::Leave(classic::leave(&mut self.members(now), &it)),
+            GroupOp::Describe { group, version } => {
+                GroupReply::Described(classic::describe(&self.groups, &group, version))
             }
-            GroupOp::Rewind(topics) => self.rewind(reply_to, &topics, now),
-            GroupOp::RaiseMirrored { is_final, log_starts } => {
-                self.raise_mirrored(reply_to, is_final, &log_starts, now)
-            }
-            GroupOp::KeepMirrored(topics) => self.keep_mirrored(reply_to, &topics, now),
-            GroupOp::ListMirroredShares => self.list_mirrored_shares(reply_to),
-            GroupOp::FindMoved(groups) => self.find_moved(reply_to, &groups),
-            GroupOp::CommitInTransaction { request, version, .. } => {
-                self.commit_in_transaction(reply_to, &request, version, now);
-            }
-            GroupOp::Fetch { request, stable } => self.fetch(reply_to, request, stable),
-            GroupOp::Describe { group, version } => self.describe(reply_to, &group, version),
-            GroupOp::List { states, types } => self.list(reply_to, &states, &types),
-            GroupOp::Delete { group } => self.delete(reply_to, &group),
             GroupOp::ConsumerHeartbeat { request, version, client, uuid } => {
                 let member = if request.member_id.is_empty() { uuid } else { request.member_id.clone() };
                 let heartbeat = ConsumerHeartbeat { request: &request, version, client: &client, member };
-                self.consumer_heartbeat(reply_to, &heartbeat, now);
+                GroupReply::ConsumerHeartbeat(consumer::heartbeat(&mut self.members(now), &heartbeat))
             }
-            GroupOp::ConsumerDescribe { group } => self.consumer_describe(reply_to, &group),
-            GroupOp::Share(op) => self.step_share(reply_to, &op, now),
-            GroupOp::StreamsHeartbeat(heartbeat) => self.streams_heartbeat(reply_to, &heartbeat, now),
-            GroupOp::StreamsDescribe { group } => self.streams_describe(reply_to, &group),
-            GroupOp::DeleteOffsets(request) => self.delete_offsets(reply_to, &request),
-        }
+            GroupOp::ConsumerDescribe { group } => {
+                GroupReply::ConsumerDescribed(consumer::describe(&self.groups, &self.topics, &group))
+            }
+            GroupOp::StreamsHeartbeat(it) => {
+                GroupReply::StreamsHeartbeat(Box::new(streams::heartbeat(&mut self.members(now), &it)))
+            }
+            GroupOp::StreamsDescribe { group } => {
+                GroupReply::StreamsDescribed(Box::new(streams::describe(&self.groups, &group)))
+            }
+            GroupOp::Share(op) => GroupReply::Share(share::step(&mut self.members(now), &op)),
+            GroupOp::ListMirroredShares => {
+                let all = self.groups.shares().flat_map(|it| it.mirrored().map(|key| (it.id.clone(), key)));
+                GroupReply::Mirrored(all.collect())
+            }
+            GroupOp::Commit { request, version, .. } => {
+                let checked = commit::check(self.members(now), &request, version);
+                self.offset_store(now).commit(&request, checked)
+            }
+            GroupOp::CommitInTransaction { request, version, .. } => {
+                let checked = commit::check_in_transaction(self.members(now), &request, version);
+                self.offset_store(now).commit_in_transaction(&request, checked)
+            }
+            GroupOp::CommitMirrored { request, reversed_ms, .. } => {
+                let exists = commit::ensure_group(&mut self.members(now), &request.group_id);
+                self.offset_store(now).commit_mirrored(&request, &reversed_ms, exists)
+            }
+            GroupOp::Rewind(topics) => self.offset_store(now).rewind(&topics),
+            GroupOp::RaiseMirrored { is_final, log_starts } => {
+                self.offset_store(now).raise_mirrored(is_final, &log_starts)
+            }
+            GroupOp::KeepMirrored(topics) => self.offset_store(now).keep_mirrored(&topics),
+            GroupOp::DeleteOffsets(request) => self.offset_store(now).delete(&request),
+            GroupOp::Fetch { request, stable } => {
+                GroupReply::Fetch(offsets::fetch(self.view(), request, stable))
+            }
+            GroupOp::FindMoved(groups) => GroupReply::Moved(self.view().find_moved(&groups)),
+            GroupOp::List { states, types } => GroupReply::Listed(self.view().list(&states, &types)),
+            GroupOp::Delete { group } => self.delete(group, now),
+        })
+    }
+
+    /// Deletes a group with its offsets, or with its share states.
+    fn delete(&mut self, id: Str, now: Now) -> GroupReply {
+        let error = match self.groups.get(&id) {
+            None => ErrorCode::GroupIdNotFound,
+            Some(group) if group.has_members() => ErrorCode::NonEmptyGroup,
+            Some(Group::Share(_)) => {
+                let states = share::delete_states(&mut self.members(now), &id, &|_, _| true);
+                self.members(now).delete(&id);
+                return GroupReply::Share(ShareGroupReply::States(states));
+            }
+            Some(_) => {
+                self.offset_store(now).delete_all(&id);
+                self.members(now).delete(&id);
+                ErrorCode::None
+            }
+        };
+        let error_code = error.code();
+        GroupReply::Deleted(DeletableGroupResult { group_id: id, error_code, ..Default::default() })
     }
 
     fn tick(&mut self, now: Now) {
         while let Some(timer) = self.timers.take_due(now.mono_ms) {
+            let members = &mut self.members(now);
             match timer {
                 Timer::Session(id, member) => {
-                    self.step_group(&id, now, |group, context| group.session_timed_out(&member, context));
-                    self.downgrade_if_classic(&id, now);
+                    members.step(&id, |group, context| group.session_timed_out(&member, context));
+                    migrate::downgrade_if_classic(members, &id);
                 }
                 Timer::Rebalance(id, member) => {
-                    self.step_group(&id, now, |group, context| group.rebalance_timed_out(&member, context));
-                    self.downgrade_if_classic(&id, now);
+                    members.step(&id, |group, context| group.rebalance_timed_out(&member, context));
+                    migrate::downgrade_if_classic(members, &id);
                 }
-                Timer::Join(id) => {
-                    self.step_classic(&id, now, |group, context| group.join_timed_out(context));
-                }
-                Timer::Sync(id) => {
-                    self.step_classic(&id, now, |group, context| group.sync_timed_out(context));
-                }
+                Timer::Join(id) => _ = members.step_classic(&id, ClassicGroup::join_timed_out),
+                Timer::Sync(id) => _ = members.step_classic(&id, ClassicGroup::sync_timed_out),
                 Timer::Retention => self.remove_expired(now),
                 Timer::DeletedTopics => self.continue_topic_deletion(now),
-                Timer::Packing => self.packing_timer_fired(now.mono_ms),
+                Timer::Packing => self.offset_store(now).packing_timer_fired(),
             }
         }
     }
@@ -370,111 +454,15 @@ impl GroupCoordinator {
     fn resign(&mut self, error: ErrorCode, now: Now, out: &mut GroupEffects) {
         // Waiting responses may depend on records that will never become durable. The last step's responses may even
         // depend on records that the log has rejected.
-        self.queue_replies();
-        self.fail_pending_replies(error, out);
+        self.replies.fail(error, std::mem::take(&mut self.out.replies), &mut out.replies);
         self.fail_pending_requests(error, now);
-        out.replies.append(&mut self.output.replies);
-        self.output.records.clear();
-    }
-
-    fn fail_pending_replies(&mut self, error: ErrorCode, out: &mut GroupEffects) {
-        let pending_replies =
-            self.pending_replies.drain(..).map(|(_, reply_to, _)| (reply_to, GroupReply::Failed(error)));
-        out.replies.extend(pending_replies);
+        out.replies.append(&mut self.out.replies);
+        self.out.records.clear();
     }
 
     fn fail_pending_requests(&mut self, error: ErrorCode, now: Now) {
         for id in self.groups.ids() {
-            self.step_group(&id, now, |group, context| group.fail_pending_requests(error, context));
+            self.members(now).step_classic(&id, |group, context| group.fail_pending_requests(error, context));
         }
-    }
-
-    fn answer(&mut self, reply_to: ReplyTo, reply: GroupReply) {
-        self.output.replies.push((reply_to, reply));
-    }
-
-    /// Runs an operation on a group, and adds the outcome to the group's rebalance history. `None` if the group doesn't
-    /// exist.
-    fn step_group<T>(
-        &mut self,
-        id: &str,
-        now: Now,
-        handle: impl FnOnce(&mut Group, &mut StepContext<'_>) -> T,
-    ) -> Option<T> {
-        let GroupCoordinator {
-            groups,
-            settings,
-            topics,
-            timers,
-            output: out,
-            rebalance_histories: histories,
-            ledger,
-            ..
-        } = self;
-        let (result, is_abandoned) = groups.change(id, |group| {
-            let (records, was_used) = (out.records.len(), !group.is_unused());
-            let result = handle(group, &mut StepContext { now, settings, topics, ledger, timers, out });
-            if group.end_step(out.records.len() != records)
-                && (!out.causes.is_empty() || histories.get(id).is_some_and(RebalanceHistory::is_rebalancing))
-            {
-                let mut history = histories.remove(id).unwrap_or_default();
-                let before = history.bytes();
-                history.record_step(std::mem::take(&mut out.causes), group.progress(topics), now);
-                if history.bytes() <= before || idle::can_spare(ledger, id, history.bytes() - before) {
-                    histories.put(group.id(), history);
-                }
-            }
-            (result, was_used && group.is_unused())
-        })?;
-        self.settle(id);
-        if is_abandoned {
-            self.note_use(id, now.mono_ms);
-        }
-        Some(result)
-    }
-
-    /// Like `step_group`, for an operation that only classic groups have.
-    fn step_classic<T>(
-        &mut self,
-        id: &str,
-        now: Now,
-        handle: impl FnOnce(&mut ClassicGroup, &mut StepContext<'_>) -> T,
-    ) -> Option<T> {
-        self.step_group(id, now, |group, context| match group {
-            Group::Classic(group) => Some(handle(group, context)),
-            _ => None,
-        })?
-    }
-
-    /// Like `step_group`, for an operation that only consumer groups have.
-    fn step_consumer<T>(
-        &mut self,
-        id: &str,
-        now: Now,
-        handle: impl FnOnce(&mut ConsumerGroup, &mut StepContext<'_>) -> T,
-    ) -> Option<T> {
-        self.step_group(id, now, |group, context| match group {
-            Group::Consumer(group) => Some(handle(group, context)),
-            _ => None,
-        })?
-    }
-
-    /// Like `step_group`, for an operation that only streams groups have.
-    fn step_streams<T>(
-        &mut self,
-        id: &str,
-        now: Now,
-        handle: impl FnOnce(&mut StreamsGroup, &mut StepContext<'_>) -> T,
-    ) -> Option<T> {
-        self.step_group(id, now, |group, context| match group {
-            Group::Streams(group) => Some(handle(group, context)),
-            _ => None,
-        })?
-    }
-
-    /// Removes a group, and writes its tombstones.
-    fn delete_group(&mut self, id: &str) {
-        self.output.records.extend(self.groups.remove(id).iter().flat_map(Group::tombstones));
-        self.settle(id);
     }
 }

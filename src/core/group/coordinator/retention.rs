@@ -4,9 +4,8 @@
 //! Millions of offsets may expire together, or belong to one deleted topic. They are removed in short steps, and a step
 //! waits until the tombstones of the step before are durable.
 
-use super::GroupCoordinator;
 use super::groups::Group;
-use crate::record;
+use super::{GroupCoordinator, share};
 use crate::settings::Now;
 use crate::timers::Timer;
 use ringlog_base::{Offset, SortedSet};
@@ -30,12 +29,12 @@ pub(super) struct Removal {
 
 impl GroupCoordinator {
     fn must_pause_removal(&self) -> bool {
-        self.output.records.len() >= TOMBSTONES_PER_STEP_MAX || self.durable < self.removal.written
+        self.out.records.len() >= TOMBSTONES_PER_STEP_MAX || self.replies.durable < self.removal.written
     }
 
     fn pause_removal(&mut self, timer: Timer, now: Now) {
-        if !self.output.records.is_empty() && self.durable >= self.removal.written {
-            self.removal.written = self.appended + self.output.records.len() as Offset;
+        if !self.out.records.is_empty() && self.replies.durable >= self.removal.written {
+            self.removal.written = self.replies.log_end + self.out.records.len() as Offset;
         }
         self.timers.set(timer, now.mono_ms + STEP_PAUSE_MS);
     }
@@ -49,44 +48,17 @@ impl GroupCoordinator {
             }
             checked += 16 + self.offsets.count(&id);
             self.removal.checked = Some(id.clone());
-            self.expire_offsets(&id, now);
+            self.offset_store(now).expire(&id);
             // A topic may have been deleted while the group had no coordinator.
-            self.delete_share_states(&id, &|topics, topic| topics.name(topic).is_none());
-            self.expire_share_group(&id, now);
+            share::delete_states(&mut self.members(now), &id, &|topics, topic| topics.name(topic).is_none());
+            share::expire(&mut self.members(now), &id);
             if self.groups.get(&id).is_some_and(Group::is_unused) && self.offsets.is_empty(&id) {
-                self.delete_group(&id);
+                self.members(now).delete(&id);
             }
-            self.settle_after_removal(&id);
+            self.offset_store(now).settle_after_removal(&id);
         }
         self.removal.checked = None;
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
-    }
-
-    fn expire_offsets(&mut self, id: &Str, now: Now) {
-        let Some(group) = self.groups.get(id) else { return };
-        let Some(base) = group.expiry_base() else { return };
-        let (retention, now_ms) = (self.settings.offsets_retention_ms, self.settings.clock.confirmed_ms(now));
-        let mut expired = Vec::new();
-        for (topic, partitions) in self.offsets.topics(id) {
-            if group.is_subscribed(&topic) || self.settings.is_replay_position(id, &topic) {
-                continue;
-            }
-            for (index, committed) in partitions.iter() {
-                // An offset that a tool commits for an empty group is kept for the retention time from that commit on.
-                let since = base.map_or(committed.commit_ms, |base| base.max(committed.commit_ms));
-                let due = match committed.expire_ms {
-                    Some(at_ms) => now_ms >= at_ms,
-                    None => now_ms.saturating_sub(since) >= retention,
-                };
-                if due && !self.offsets.pending.has(id, &topic, index) {
-                    expired.push((topic.clone(), index));
-                }
-            }
-        }
-        for (topic, index) in expired {
-            self.offsets.remove(id, &topic, index);
-            self.output.records.push(record::offset_tombstone(id, &topic, index));
-        }
     }
 
     /// Removes the offsets of deleted topics. Otherwise a group would continue at an old offset in a new topic of the
@@ -94,16 +66,10 @@ impl GroupCoordinator {
     pub(super) fn delete_topic_offsets(&mut self, topics: &[Str], now: Now) {
         let deleted: SortedSet<_> =
             topics.iter().filter_map(|name| self.topics.get(name)).map(|(id, _)| *id).collect();
-        let shares = self.groups.iter().filter(|group| matches!(group, Group::Share(_)));
-        for id in shares.map(|group| group.id().clone()).collect::<Vec<_>>() {
-            self.delete_share_states(&id, &|_, topic| deleted.contains(&topic));
+        for id in Vec::from_iter(self.groups.shares().map(|it| it.id.clone())) {
+            share::delete_states(&mut self.members(now), &id, &|_, topic| deleted.contains(&topic));
         }
-        for key in self.offsets.pending.of_topics(topics).collect::<Vec<_>>() {
-            self.offsets.remove(&key.group, &key.topic, key.partition);
-            self.output.records.push(record::offset_tombstone(&key.group, &key.topic, key.partition));
-            self.settle(&key.group);
-        }
-        self.offsets.mark_deleted(topics);
+        self.offset_store(now).mark_deleted(topics);
         self.continue_topic_deletion(now);
     }
 
@@ -112,22 +78,7 @@ impl GroupCoordinator {
             if self.must_pause_removal() {
                 return self.pause_removal(Timer::DeletedTopics, now);
             }
-            self.remove_deleted_offsets(&id);
+            self.offset_store(now).remove_deleted(&id);
         }
-    }
-
-    pub(super) fn remove_deleted_offsets(&mut self, id: &Str) {
-        for (topic, index) in self.offsets.remove_deleted(id) {
-            self.output.records.push(record::offset_tombstone(id, &topic, index));
-        }
-        self.settle_after_removal(id);
-    }
-
-    /// A packed offset frees its memory only when the group is packed again.
-    fn settle_after_removal(&mut self, id: &Str) {
-        if !self.offsets.has_unpacked(id) {
-            self.offsets.pack(id);
-        }
-        self.settle(id);
     }
 }

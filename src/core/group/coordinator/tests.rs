@@ -109,9 +109,18 @@ impl Bench {
         self.coordinator.step(self.now, event, &mut out);
         self.take(out);
         let coordinator = &self.coordinator;
-        let bytes: usize =
-            coordinator.groups.iter().filter_map(|group| coordinator.bytes_of(group.id())).sum();
-        assert_eq!(coordinator.ledger.pool().used(), bytes, "each step settles the accounts of its groups");
+        let bytes: usize = coordinator
+            .groups
+            .iter()
+            .filter_map(|group| {
+                coordinator.accounts.bytes_of(group.id(), &coordinator.groups, &coordinator.offsets)
+            })
+            .sum();
+        assert_eq!(
+            coordinator.accounts.ledger.pool().used(),
+            bytes,
+            "each step settles the accounts of its groups"
+        );
     }
 
     /// Runs the requested background jobs, and any further jobs that their results trigger.

@@ -2,21 +2,20 @@
 
 use super::member::Profile;
 use crate::reconcile::{CurrentAssignment, MemberState, OwnedPartitions};
-use crate::record::{GroupRecord, decode_value, encode_versioned};
+use crate::record::{GroupRecord, decode_key, decode_value, encode_versioned, tombstone};
 use bytes::Bytes;
 use ringlog_streams::{Role, TaskKind, Tasks, Topology};
 use ringlog_wire::generated::streams_group_metadata_value::LastAssignmentConfig;
 use ringlog_wire::generated::{
-    StreamsGroupCurrentMemberAssignmentValue as Current, StreamsGroupMemberMetadataKey,
-    StreamsGroupMetadataKey, StreamsGroupMetadataValue, StreamsGroupTargetAssignmentMemberValue as Target,
-    StreamsGroupTargetAssignmentMetadataValue,
+    StreamsGroupCurrentMemberAssignmentValue as Current, StreamsGroupMetadataValue,
+    StreamsGroupTargetAssignmentMemberValue as Target, StreamsGroupTargetAssignmentMetadataValue,
     streams_group_current_member_assignment_value as current_value,
     streams_group_target_assignment_member_value as target_value,
 };
-use ringlog_wire::{Decode, DecodeError, Encode, Reader, Str};
+use ringlog_wire::{DecodeError, Encode, Reader, Str};
 use std::sync::Arc;
 
-/// The record types. The keys of a group have its ID, and those of a member also the member's ID.
+/// The record types.
 const HEADER: i16 = 17;
 const MEMBER: i16 = 19;
 const TARGET_EPOCH: i16 = 20;
@@ -104,11 +103,8 @@ impl StreamsRecord {
         bytes: Option<Bytes>,
     ) -> Result<Option<Self>, DecodeError> {
         let (group, member) = match kind {
-            HEADER | TARGET_EPOCH | TOPOLOGY => {
-                (StreamsGroupMetadataKey::decode(key, 0)?.group_id, Str::EMPTY)
-            }
-            MEMBER | TARGET | CURRENT => StreamsGroupMemberMetadataKey::decode(key, 0)
-                .map(|it| (it.group_id, it.member_id.detached()))?,
+            HEADER | TARGET_EPOCH | TOPOLOGY => decode_key(key, false)?,
+            MEMBER | TARGET | CURRENT => decode_key(key, true).map(|(group, id)| (group, id.detached()))?,
             _ => return Ok(None),
         };
         let is_tombstone = bytes.is_none();
@@ -156,14 +152,7 @@ impl Key<'_> {
             Key::Target(id) => (TARGET, Some(id)),
             Key::Current(id) => (CURRENT, Some(id)),
         };
-        let group_id = group.clone();
-        let key = match member.cloned() {
-            None => encode_versioned(kind, &StreamsGroupMetadataKey { group_id }, 0),
-            Some(member_id) => {
-                encode_versioned(kind, &StreamsGroupMemberMetadataKey { group_id, member_id }, 0)
-            }
-        };
-        GroupRecord { key, value: None }
+        tombstone(kind, group, member)
     }
 
     pub(super) fn record(self, group: &Str, value: &dyn Encode) -> GroupRecord {

@@ -35,7 +35,7 @@ impl Bench {
     }
 
     fn used(&self) -> usize {
-        self.coordinator.ledger.pool().used()
+        self.coordinator.accounts.ledger.pool().used()
     }
 }
 
@@ -46,10 +46,10 @@ fn idle_groups_are_packed_to_make_room_and_groups_with_members_are_not() {
     assert_eq!(bench.commit_as(9, commit(&ids[0], generation, 5)), ErrorCode::None);
     bench.abandon(100);
     assert!(bench.coordinator.offsets.has_unpacked(GROUP));
-    assert_eq!(bench.coordinator.rebalances(GROUP).unwrap().len(), 1);
+    assert_eq!(bench.coordinator.view().rebalances(GROUP).unwrap().len(), 1);
     let mut listed = Vec::new();
     for activity in Activity::ALL {
-        bench.coordinator.list_committed_offsets(
+        bench.coordinator.view().list_committed_offsets(
             crate::Listing { activity, group: None },
             0,
             &mut 0,
@@ -68,7 +68,7 @@ fn a_coordinator_without_requests_makes_room_for_the_others() {
     bench.abandon(10);
     bench.pass(700_000);
     assert!(bench.used() > 200_000, "nothing is packed while memory is plentiful");
-    bench.coordinator.ledger.pool().resize(0, 500_000);
+    bench.coordinator.accounts.ledger.pool().resize(0, 500_000);
     bench.forward(bench.now.mono_ms + 10_000);
     bench.coordinator.step(bench.now, GroupEvent::Tick, &mut GroupEffects::default());
     assert!(bench.used() < 520_000);

@@ -120,7 +120,7 @@ fn deleting_needs_an_empty_group() {
     bench.restart();
     assert_eq!((bench.state(), bench.committed(GROUP)), (None, -1));
     assert_eq!(bench.coordinator.offsets.groups_with(|_| true).count(), 0);
-    assert_eq!(bench.coordinator.ledger.pool().used(), 0);
+    assert_eq!(bench.coordinator.accounts.ledger.pool().used(), 0);
 }
 
 #[test]
@@ -234,7 +234,11 @@ fn mirrored_offsets_never_replace_those_of_a_group_that_has_moved() {
     assert_eq!(mirror(&mut bench, 5), (ErrorCode::None, 5));
     bench.restart();
     assert_eq!(mirror(&mut bench, 3), (ErrorCode::None, 3), "the source's group may seek back");
-    let topics = ringlog_base::SortedSet::from([bench.coordinator.topic_id(&"t".into(), Default::default())]);
+    let topics = ringlog_base::SortedSet::from([crate::coordinator::offsets::topic_id(
+        &bench.coordinator.topics,
+        &"t".into(),
+        Default::default(),
+    )]);
     for _ in 0..3 {
         bench.pass(bench.coordinator.settings.offsets_retention_ms.unsigned_abs() / 2);
         let question = bench.ask(GroupOp::KeepMirrored(topics.clone()));

@@ -8,7 +8,7 @@ use ringlog_wire::generated::ConsumerGroupHeartbeatRequest;
 
 impl Bench {
     fn rebalances(&self) -> Vec<Rebalance> {
-        self.coordinator.rebalances(GROUP).expect("the group is known")
+        self.coordinator.view().rebalances(GROUP).expect("the group is known")
     }
 }
 
@@ -29,7 +29,7 @@ fn a_classic_rebalance_names_who_caused_it_and_how_long_it_took() {
         (RebalanceReason::Left, &ids[1], "client")
     );
     assert_eq!(rebalances[1].duration_ms, None, "it is still in progress");
-    assert!(bench.coordinator.rebalances("other").is_none());
+    assert!(bench.coordinator.view().rebalances("other").is_none());
 }
 
 #[test]

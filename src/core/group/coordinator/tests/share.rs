@@ -12,6 +12,10 @@ use ringlog_share::call::{
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
 
 impl Bench {
+    fn share_states(&self) -> impl Iterator<Item = ringlog_share::call::StateSummary> {
+        self.coordinator.groups.shares().flat_map(ringlog_share::ShareGroup::summaries)
+    }
+
     fn share(&mut self, action: GroupAction) -> ShareGroupReply {
         let question = self.ask(GroupOp::Share(ShareGroupOp { group: GROUP.into(), user: None, action }));
         match self.reply(question) {
@@ -59,8 +63,7 @@ impl Bench {
 
     /// The first letters of the topics that have states.
     fn shared_topics(&self) -> String {
-        let letters =
-            self.coordinator.share_states().map(|(_, state)| char::from(state.partition.topic.0[0]));
+        let letters = self.share_states().map(|state| char::from(state.partition.topic.0[0]));
         letters.collect::<SortedSet<_>>().into_iter().collect()
     }
 
@@ -100,7 +103,7 @@ impl Bench {
         let starts = vec![(PartitionIndex(0), start)];
         match self.share(GroupAction::StoreMirrored { topic: id("t"), starts, is_final }) {
             ShareGroupReply::Refused(error, _) => Err(error),
-            _ => Ok(self.coordinator.share_states().next().map(|(_, state)| state.start)),
+            _ => Ok(self.share_states().next().map(|state| state.start)),
         }
     }
 
@@ -301,9 +304,7 @@ fn a_reused_name_survives_every_compaction() {
             bench.consumer_heartbeat(next("a", -1, &SortedSet::new()));
         },
     ];
-    let facts = |bench: &Bench| {
-        (bench.group_types(), bench.coordinator.share_states().map(|(_, it)| it).collect::<Vec<_>>())
-    };
+    let facts = |bench: &Bench| (bench.group_types(), bench.share_states().collect::<Vec<_>>());
     for kinds in [&[0, 0][..], &[0, 1], &[0, 2], &[1, 0], &[2, 0], &[0, 1, 0]] {
         let mut bench = Bench::with_topics(&["t"]);
         for (nth, kind) in kinds.iter().enumerate() {

@@ -395,7 +395,7 @@ fn operators_see_assigned_partitions_without_a_commit() {
     let (mut bench, mut thread) = (with_tasks(4, Pool::unlimited()), Thread::new("a"));
     let listed = |bench: &Bench, mut skip| {
         let mut list = Vec::new();
-        bench.coordinator.list_committed_offsets(
+        bench.coordinator.view().list_committed_offsets(
             crate::Listing { activity: crate::Activity::HasMembers, group: None },
             0,
             &mut skip,

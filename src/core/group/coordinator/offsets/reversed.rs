@@ -1,13 +1,12 @@
 //! The offsets of topics that had their consumers here, and that a reversal has turned into copies
 //! (`docs/internals/design/mirrors.md`).
 
-use super::GroupCoordinator;
-use super::fetch::is_of_topic;
-use super::groups::Group;
-use crate::call::{GroupReply, ReplyTo, ReversedTopic};
+use super::{OffsetStore, is_of_topic};
+use crate::call::{GroupReply, ReversedTopic};
+use crate::coordinator::groups::Group;
 use crate::offsets::{OffsetAndMetadata, OffsetKey};
 use crate::record;
-use crate::settings::{CopyStage, Now};
+use crate::settings::CopyStage;
 use ringlog_base::shared_names::REPLAY_SUFFIX;
 use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet, TopicId};
 use ringlog_share::replay::cut_metadata;
@@ -36,13 +35,13 @@ fn rewound(
     }
 }
 
-impl GroupCoordinator {
+impl OffsetStore<'_> {
     /// Moves offsets out of the records that were cut. A group would skip the source's records at these offsets.
-    pub(super) fn rewind(&mut self, reply_to: ReplyTo, topics: &SortedMap<Str, ReversedTopic>, now: Now) {
+    pub(crate) fn rewind(&mut self, topics: &SortedMap<Str, ReversedTopic>) -> GroupReply {
         // The end offsets hold only until the topics take writes.
         let is_failing_over = |id| (self.settings.copies.stage)(id) == Some(CopyStage::FailingOver);
         if topics.values().any(|it| !it.log_ends.is_empty() && !is_failing_over(it.id)) {
-            return self.answer(reply_to, GroupReply::Failed(ErrorCode::FencedLeaderEpoch));
+            return GroupReply::Failed(ErrorCode::FencedLeaderEpoch);
         }
         for key in self.find_beyond(topics) {
             let (group, topic, partition) = (&key.group, &key.topic, key.partition);
@@ -52,17 +51,16 @@ impl GroupCoordinator {
                     topics.get(topic).and_then(|reversed| rewound(group, reversed, partition, &it))
                 {
                     (it.offset, it.leader_epoch, it.metadata) = (offset, -1, metadata);
-                    it.commit_rate = self.commit_rate(&key, offset, now);
+                    it.commit_rate = self.commit_rate(&key, offset);
                 }
-                self.output.records.push(record::offset(group, topic, partition, &(&it).into()));
+                self.records.push(record::offset(group, topic, partition, &(&it).into()));
                 self.offsets.put(group, topic, partition, it);
             } else {
-                self.offsets.remove(group, topic, partition);
-                self.output.records.push(record::offset_tombstone(group, topic, partition));
+                self.remove(group, topic, partition);
                 self.settle(group);
             }
         }
-        self.answer(reply_to, GroupReply::Mirrored(Vec::new()));
+        GroupReply::Mirrored(Vec::new())
     }
 
     /// The offsets that have to move back, now or after the commit of an open transaction.
@@ -73,7 +71,7 @@ impl GroupCoordinator {
                 let Some(reversed) = topics.get(&topic) else { continue };
                 for (partition, it) in offsets.iter() {
                     if rewound(group, reversed, partition, &it).is_some() {
-                        beyond.insert(OffsetKey { group: group.clone(), topic: topic.clone(), partition });
+                        beyond.insert(OffsetKey::new(group, &topic, partition));
                     }
                 }
             }
