@@ -51,7 +51,7 @@ pub async fn read_blob<T>(
     at: Location,
     decode: fn(Bytes) -> Result<T, DecodeError>,
 ) -> Result<T, ObjectError> {
-    check_blob(at, read_span(store, at, at).await?, decode)
+    check_blob(at, read_extent(store, at, at).await?, decode)
 }
 
 /// Like `read_blob`, but an error is the outcome of several attempts.
@@ -113,7 +113,7 @@ pub async fn read_prior_state(
 ///
 /// # Errors
 /// The store fails.
-pub async fn read_span(
+pub async fn read_extent(
     store: &dyn ObjectStore,
     first: Location,
     last: Location,

@@ -23,7 +23,7 @@ mod scan;
 mod sweep;
 mod verify;
 
-pub use blobs::{Blocks, check_blob, read_blob, read_prior_state, read_sound, read_span};
+pub use blobs::{Blocks, check_blob, read_blob, read_extent, read_prior_state, read_sound};
 pub use erase::Erasure;
 pub use patient::{PATIENCE, Patient};
 pub use place::{Place, Saved, read_snapshot};

@@ -180,12 +180,6 @@ impl Place {
         }
         Err(damage.map_or_else(|| "no cluster has saved its state in this place".to_owned(), Into::into))
     }
-
-    /// Whether the last claim is one that `ringlog restore --undo` has made.
-    #[must_use]
-    pub fn is_given_back(&self) -> bool {
-        self.claims.last().is_some_and(|last| self.claims.range(..last).any(|it| it.random == last.random))
-    }
 }
 
 /// Reads an object that has its own checksum.

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition, join_all};
 use ringlog_cluster::{Location, ObjectId, TierHead};
 use ringlog_io::{ObjectError, ObjectStore};
-use ringlog_log::state::PriorState;
 use ringlog_tier::contents::{Label, measure, with_table};
-use ringlog_tier::cover::{Cover, Evidence, Part, Reach};
+use ringlog_tier::cover::{Evidence, Part, Reach, Rebuilt};
 use ringlog_tier::replay::{Gap, Replay, at_offsets};
 use ringlog_tier::{Block, Entry, Index, LogCopy, Manifest, decode_prior_state, encode_prior_state, names};
 use std::ops::Range;
@@ -125,19 +124,6 @@ pub struct Rebuild<'a> {
     pub reads_from: Offset,
     pub reach: Reach,
     pub now_ms: i64,
-}
-
-/// An index that isn't written yet.
-pub struct Rebuilt {
-    key: TopicPartition,
-    pub head: TierHead,
-    pub cover: Cover,
-    /// Has the first `kept` parts of the cover.
-    pub manifest: Manifest,
-    kept: usize,
-    /// `None` if the old manifest is sound and has all parts.
-    pub state: Option<PriorState>,
-    gaps: Vec<Gap>,
 }
 
 impl Rebuild<'_> {
@@ -258,12 +244,12 @@ pub struct ObjectWriter<'a> {
 }
 
 impl ObjectWriter<'_> {
-    /// Returns the location of the first piece.
-    async fn put(&self, pieces: Vec<Bytes>) -> Result<Location, ObjectError> {
+    /// Returns the location of the first buffer.
+    async fn put(&self, buffers: Vec<Bytes>) -> Result<Location, ObjectError> {
         let object = ObjectId { epoch: self.epoch, random: (self.random)() };
-        let (location, pieces) = (Location { object, ..measure(&pieces) }, with_table(object, pieces));
+        let (location, buffers) = (Location { object, ..measure(&buffers) }, with_table(object, buffers));
         if !self.is_rehearsal {
-            retrying(async || self.store.put(names::object(object), pieces.clone()).await).await?;
+            retrying(async || self.store.put(names::object(object), buffers.clone()).await).await?;
         }
         Ok(location)
     }
@@ -308,86 +294,82 @@ pub enum Purpose<'a> {
     Restore(&'a [Bytes]),
 }
 
-impl Rebuilt {
-    #[must_use]
-    pub fn end(&self) -> Offset {
-        self.cover.end().unwrap_or(self.head.end())
-    }
-
+impl ObjectWriter<'_> {
     /// Returns the new head.
     ///
     /// # Errors
     /// The store fails.
-    pub async fn write(
-        &self,
-        writer: &ObjectWriter<'_>,
-        purpose: Purpose<'_>,
-    ) -> Result<TierHead, ObjectError> {
-        let (mut manifest, copy, mut added) = (self.manifest.clone(), self.cover.copy, Vec::new());
+    pub async fn write(&self, rebuilt: &Rebuilt, purpose: Purpose<'_>) -> Result<TierHead, ObjectError> {
+        let (mut manifest, copy, mut added) = (rebuilt.manifest.clone(), rebuilt.cover.copy, Vec::new());
         if let Purpose::Restore(batches) = purpose {
             added.extend(
-                manifest.open.drain(..).map(|it| it.marker(writer.now_ms)).chain(batches.iter().cloned()),
+                manifest.open.drain(..).map(|it| it.marker(self.now_ms)).chain(batches.iter().cloned()),
             );
         }
-        let has_changed = self.kept < self.cover.parts.len() || !added.is_empty();
-        let Some(state) = self.state.as_ref().filter(|_| has_changed) else { return Ok(self.head) };
+        let has_changed = rebuilt.kept < rebuilt.cover.parts.len() || !added.is_empty();
+        let Some(state) = rebuilt.state.as_ref().filter(|_| has_changed) else { return Ok(rebuilt.head) };
         (manifest.rewrite, manifest.earlier_state) = (None, None);
         manifest.copy = LogCopy { id: copy, ..manifest.copy };
-        if self.kept == 0 {
+        if rebuilt.kept == 0 {
             manifest.index = Index::default();
         }
-        let mut gaps = self.gaps.iter();
-        for Part { offsets, block, needs_copy } in self.cover.parts[self.kept..].iter().cloned() {
+        let mut gaps = rebuilt.gaps.iter();
+        for Part { offsets, block, needs_copy } in rebuilt.cover.parts[rebuilt.kept..].iter().cloned() {
             manifest.index.insert(match block {
                 Some(entry) if needs_copy => {
-                    let whole = read_sound(writer.store, entry.location, Block::decode).await?;
-                    writer.put_block(whole.cut(offsets), copy, |it| it.entry.merges = entry.merges).await?
+                    let whole = read_sound(self.store, entry.location, Block::decode).await?;
+                    self.put_block(whole.cut(offsets), copy, |it| it.entry.merges = entry.merges).await?
                 }
                 Some(entry) => entry,
                 None => {
-                    self.fill(writer, offsets, gaps.next().expect("the replay had each gap"), purpose).await?
+                    self.fill(rebuilt, offsets, gaps.next().expect("the replay had each gap"), purpose)
+                        .await?
                 }
             });
         }
-        let last_epoch = state.epochs.entries().iter().fold(self.head.last_epoch, |last, it| last.max(it.0));
-        let mut end = self.end();
+        let last_epoch =
+            state.epochs.entries().iter().fold(rebuilt.head.last_epoch, |last, it| last.max(it.0));
+        let mut end = rebuilt.end();
         for some in added.chunks(ADDED_BATCHES_PER_BLOCK) {
             let start = end;
             end = start.saturating_add_unsigned(some.len() as u64);
-            let block =
-                Block::new(self.key, start..end, &[], &at_offsets(some.iter().cloned(), start, last_epoch));
+            let block = Block::new(
+                rebuilt.key,
+                start..end,
+                &[],
+                &at_offsets(some.iter().cloned(), start, last_epoch),
+            );
             manifest
                 .index
-                .insert(writer.put_block(block, copy, |it| it.tier = Some(self.head.start..start)).await?);
+                .insert(self.put_block(block, copy, |it| it.tier = Some(rebuilt.head.start..start)).await?);
         }
-        writer.put_pages(&mut manifest.index).await?;
+        self.put_pages(&mut manifest.index).await?;
         let state = encode_prior_state(&state.producers, &state.epochs, end);
-        let at = writer.put(vec![manifest.encode(&state), state]).await?;
-        Ok(TierHead { last_epoch, ..manifest.head(at, self.head) })
+        let at = self.put(vec![manifest.encode(&state), state]).await?;
+        Ok(TierHead { last_epoch, ..manifest.head(at, rebuilt.head) })
     }
 
     async fn fill(
         &self,
-        writer: &ObjectWriter<'_>,
+        rebuilt: &Rebuilt,
         offsets: Range<Offset>,
         gap: &Gap,
         purpose: Purpose<'_>,
     ) -> Result<Entry, ObjectError> {
         // A gap expires with the records after it.
         let next =
-            self.cover.parts.iter().filter(|it| it.offsets.start >= offsets.end).find_map(|it| it.block);
-        let max_timestamp = next.map_or(self.head.all, |it| it.summary).max_timestamp;
+            rebuilt.cover.parts.iter().filter(|it| it.offsets.start >= offsets.end).find_map(|it| it.block);
+        let max_timestamp = next.map_or(rebuilt.head.all, |it| it.summary).max_timestamp;
         match purpose {
             Purpose::Repair => {
-                Ok(Entry::missing(offsets, max_timestamp, self.head.manifest.unwrap_or_default()))
+                Ok(Entry::missing(offsets, max_timestamp, rebuilt.head.manifest.unwrap_or_default()))
             }
             Purpose::Restore(_) => {
-                let block = Block::new(self.key, offsets, &[], &gap.batches());
-                writer
-                    .put_block(block, self.cover.copy, |it| {
-                        (it.entry.merges, it.entry.summary.max_timestamp) = (Entry::GIVEN_UP, max_timestamp)
-                    })
-                    .await
+                let block = Block::new(rebuilt.key, offsets, &[], &gap.batches());
+                self.put_block(block, rebuilt.cover.copy, |it| {
+                    (it.entry.merges, it.entry.summary.max_timestamp) = (Entry::GIVEN_UP, max_timestamp)
+                })
+                .await
             }
         }
     }

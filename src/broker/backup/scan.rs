@@ -1,17 +1,15 @@
 //! Finds out what the store's objects hold, without any index.
 
 use crate::blobs::{SMALL_REQUESTS_AT_ONCE, retrying, unless_lost};
-use ringlog_base::{SortedMap, TopicPartition, join_all};
+use ringlog_base::{SortedMap, join_all};
 use ringlog_cluster::ObjectId;
 use ringlog_io::{ObjectError, ObjectStore};
-use ringlog_tier::contents::{Contents, Label, table_bytes};
+use ringlog_tier::contents::{Contents, table_bytes};
+pub use ringlog_tier::restore::Labels;
 use ringlog_tier::{Takeover, names};
 
 /// The first read of an object's end has room for the table of this many bytes.
 const TAIL_BYTES: u64 = 2 << 10;
-
-/// The labels of some partitions' blocks.
-pub type Labels = SortedMap<TopicPartition, Vec<Label>>;
 
 /// The data objects in a page of a listing, with their sizes.
 pub(crate) fn data_objects(page: &[(String, u64)]) -> impl Iterator<Item = (ObjectId, u64)> {

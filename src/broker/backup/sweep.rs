@@ -5,7 +5,7 @@
 //! whose epoch is at least its `epoch_min`. So a sweep is safe however late it runs, also beside another one.
 
 use crate::aside::SetAside;
-use crate::blobs::{Blocks, REQUESTS_AT_ONCE, SMALL_REQUESTS_AT_ONCE, check_blob, read_span, retrying};
+use crate::blobs::{Blocks, REQUESTS_AT_ONCE, SMALL_REQUESTS_AT_ONCE, check_blob, read_extent, retrying};
 use crate::scan::data_objects;
 use crate::{Erasure, Place};
 use ringlog_base::{Offset, Order, SortedMap, TopicPartition, join_all};
@@ -18,7 +18,7 @@ use std::cell::RefCell;
 /// The objects in one call.
 const DELETED_AT_ONCE: usize = 200;
 /// The manifests in this part of an object are read at once, so that quiet partitions don't cost a request each.
-const SPAN_BYTES: u32 = 256 << 10;
+const EXTENT_BYTES: u32 = 256 << 10;
 
 /// What a sweep needs of a snapshot.
 pub struct Sweep {
@@ -166,13 +166,13 @@ impl Sweep {
         let marks = RefCell::new(Marks { live, deleted, aside: SetAside::default(), reads: 0 });
         let mut manifests = self.manifests.clone();
         manifests.order();
-        let spans: Vec<_> = manifests
+        let extents: Vec<_> = manifests
             .chunk_by(|(a, _), (b, _)| {
-                (a.object, a.position / SPAN_BYTES) == (b.object, b.position / SPAN_BYTES)
+                (a.object, a.position / EXTENT_BYTES) == (b.object, b.position / EXTENT_BYTES)
             })
             .collect();
-        for spans in spans.chunks(REQUESTS_AT_ONCE) {
-            join_all(spans.iter().map(|span| mark_span(store, span, &marks)))
+        for extents in extents.chunks(REQUESTS_AT_ONCE) {
+            join_all(extents.iter().map(|extent| mark_extent(store, extent, &marks)))
                 .await
                 .into_iter()
                 .try_for_each(|it| it)?;
@@ -182,21 +182,21 @@ impl Sweep {
 }
 
 /// Marks what some neighbouring manifests lead to.
-async fn mark_span(
+async fn mark_extent(
     store: &dyn ObjectStore,
-    span: &[(Location, TopicPartition)],
+    extent: &[(Location, TopicPartition)],
     marks: &RefCell<Marks>,
 ) -> Result<(), ObjectError> {
     let read = async || {
-        let bytes = read_span(store, span[0].0, span[span.len() - 1].0).await?;
-        let within = |position: u32| bytes.len().min((position - span[0].0.position) as usize);
+        let bytes = read_extent(store, extent[0].0, extent[extent.len() - 1].0).await?;
+        let within = |position: u32| bytes.len().min((position - extent[0].0.position) as usize);
         let decode = |at: Location| {
             check_blob(at, bytes.slice(within(at.position)..within(at.position + at.len)), Manifest::decode)
         };
-        span.iter().map(|(at, _)| decode(*at)).collect::<Result<Vec<_>, _>>()
+        extent.iter().map(|(at, _)| decode(*at)).collect::<Result<Vec<_>, _>>()
     };
     marks.borrow_mut().reads += 1;
-    for (&(at, key), manifest) in span.iter().zip(retrying(read).await?) {
+    for (&(at, key), manifest) in extent.iter().zip(retrying(read).await?) {
         let first = manifest.roots().map(|it| it.start).min().unwrap_or(0);
         let below = first.max(manifest.copy.compacted_below);
         marks.borrow_mut().deleted.insert(key, (first, below));

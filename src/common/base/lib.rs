@@ -32,6 +32,7 @@ mod timers;
 mod token_bucket;
 mod transaction_guard;
 mod wait_queue;
+mod weighted;
 mod work_queue;
 
 pub use call::{Call, Origin, ReplyTo};
@@ -59,4 +60,5 @@ pub use timers::Timers;
 pub use token_bucket::TokenBucket;
 pub use transaction_guard::TransactionGuard;
 pub use wait_queue::{Permit, Semaphore, WaitQueue};
+pub use weighted::weighted_chunks;
 pub use work_queue::WorkQueue;

@@ -5,8 +5,12 @@
 //! of a compacted log, and the blocks of a deleted topic that a mirror has created again with the same ID.
 
 use crate::Entry;
+use crate::Manifest;
 use crate::contents::Label;
-use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, SortedSet};
+use crate::replay::Gap;
+use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, SortedSet, TopicPartition};
+use ringlog_cluster::TierHead;
+use ringlog_log::state::PriorState;
 use std::cmp::Reverse;
 use std::ops::Range;
 
@@ -245,6 +249,26 @@ fn maybe_replaced(usable: &[(Offset, &Label)]) -> SortedSet<ringlog_cluster::Loc
         }
     }
     replaced
+}
+
+/// An index that isn't written yet.
+pub struct Rebuilt {
+    pub key: TopicPartition,
+    pub head: TierHead,
+    pub cover: Cover,
+    /// Has the first `kept` parts of the cover.
+    pub manifest: Manifest,
+    pub kept: usize,
+    /// `None` if the old manifest is sound and has all parts.
+    pub state: Option<PriorState>,
+    pub gaps: Vec<Gap>,
+}
+
+impl Rebuilt {
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.cover.end().unwrap_or(self.head.end())
+    }
 }
 
 #[cfg(test)]

@@ -10,8 +10,9 @@
 //! | `block`, `index`, `manifest` | the blobs of a partition |
 //! | `contents` | what an object says about its blocks, and how one of them is erased |
 //! | `cover`, `replay` | the blocks of a rebuilt index; their producers and transactions |
-//! | `takeover` | what a restore has set aside |
+//! | `restore`, `takeover` | what a restore brings back, and how it is undone; what it has set aside |
 //! | `schedule`, `packing` | when a partition is uploaded, and which blobs share an object |
+//! | `upload` | which blocks an upload writes, and the manifest and head that follow |
 //! | `retention` | which records expire |
 //! | `cache` | which blobs are downloaded and kept in memory |
 //! | `link` | how many transfers run at the same time, and how much a round uploads |
@@ -32,10 +33,12 @@ pub mod packing;
 mod positions;
 pub mod replay;
 mod restorable;
+pub mod restore;
 mod retention;
 pub mod schedule;
 mod snapshot;
 mod takeover;
+pub mod upload;
 
 pub use block::{Aborted, Block};
 pub use cache::{Blob, Cache, Lookup};
@@ -45,7 +48,7 @@ pub use index::{Entry, Index};
 pub use manifest::{
     EarlierState, LogCopy, Manifest, OpenTransaction, Rewrite, decode_prior_state, encode_prior_state,
 };
-pub use positions::{PositionHistory, result_times, skew_ms};
+pub use positions::{PositionHistory, ResultTime, skew_ms};
 pub use restorable::Restorable;
 pub use retention::{Retention, retention_limits};
 pub use snapshot::Snapshot;

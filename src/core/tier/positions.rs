@@ -1,6 +1,7 @@
 //! The time to which a restore takes the groups' positions back, and the history that their logs keep for that.
 
-use ringlog_base::{Offset, PartitionIndex, TopicPartition};
+use crate::Snapshot;
+use ringlog_base::{Offset, PartitionIndex, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, is_internal_topic};
 use ringlog_log::retention::RetentionCandidate;
 use std::time::Duration;
@@ -15,7 +16,7 @@ fn millis(time: Duration) -> i64 {
 }
 
 /// The partitions in which a restore must find the results of applications, each with its `TierHead::complete_ms`.
-pub fn result_times(state: &ClusterState) -> impl Iterator<Item = (TopicPartition, i64)> {
+fn result_times(state: &ClusterState) -> impl Iterator<Item = (TopicPartition, i64)> {
     let topics = state.topics().filter(|it| !is_internal_topic(&it.name));
     topics.filter(|it| state.is_tiered(it.id) && !it.is_copy_disabled()).flat_map(move |topic| {
         (0..).take(topic.partitions.len()).map(move |index| {
@@ -29,6 +30,44 @@ pub fn result_times(state: &ClusterState) -> impl Iterator<Item = (TopicPartitio
 #[must_use]
 pub fn skew_ms(state: &ClusterState, interval: Duration) -> i64 {
     if state.brokers().count() > 1 { millis(interval / 10) } else { 0 }
+}
+
+/// The time before which a snapshot's partitions have the results of all applications.
+pub struct ResultTime<'a> {
+    snapshot: &'a Snapshot,
+    /// The partitions without a complete upload. They owe the store nothing from before they were created or tiered.
+    unknown: SortedSet<TopicPartition>,
+}
+
+impl<'a> ResultTime<'a> {
+    #[must_use]
+    pub fn of(snapshot: &'a Snapshot) -> Self {
+        let unknown = result_times(&snapshot.state).filter(|(_, ms)| *ms <= 0).map(|(key, _)| key).collect();
+        ResultTime { snapshot, unknown }
+    }
+
+    /// If not, `ms` needs the newest snapshot that `precedes_unknown`.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        self.unknown.is_empty()
+    }
+
+    #[must_use]
+    pub fn precedes_unknown(&self, earlier: &Snapshot) -> bool {
+        !result_times(&earlier.state).any(|(key, _)| self.unknown.contains(&key))
+    }
+
+    /// 0 if there is no such time.
+    #[must_use]
+    pub fn ms(&self, earlier: Option<&Snapshot>) -> i64 {
+        let Snapshot { state, written_ms, interval, .. } = self.snapshot;
+        let mut ms = result_times(state).map(|(_, ms)| ms).filter(|ms| *ms > 0).fold(*written_ms, i64::min);
+        if !self.is_known() {
+            // An earlier snapshot has a later time if the clock was set back in between.
+            ms = ms.min(earlier.map(|it| it.written_ms).filter(|it| it <= written_ms).unwrap_or(0));
+        }
+        (ms - skew_ms(state, *interval)).max(0)
+    }
 }
 
 /// Keeps compaction away from the positions that a restore may need.

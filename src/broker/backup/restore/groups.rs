@@ -1,6 +1,5 @@
 //! Fits the groups' positions to the restored records.
 
-use super::plan::{Options, Planned};
 use crate::blobs::{damaged, read_sound};
 use crate::place::{Place, Saved};
 use ringlog_base::{PartitionIndex, SortedMap, SortedSet, TopicPartition};
@@ -8,7 +7,8 @@ use ringlog_cluster::Topic;
 use ringlog_group::{Adjustment, GroupRecord, Restored, Rewind};
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::cover::Part;
-use ringlog_tier::{Block, Snapshot, result_times, skew_ms};
+use ringlog_tier::restore::{Options, Planned};
+use ringlog_tier::{Block, ResultTime, Snapshot};
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec, records};
 
@@ -19,18 +19,11 @@ pub(super) async fn results_ms(
     place: &Place,
     Saved { snapshot, epoch, .. }: &Saved,
 ) -> Result<i64, ObjectError> {
-    let (mut ms, mut unknown) = (snapshot.written_ms, SortedSet::new());
-    for (key, complete_ms) in result_times(&snapshot.state) {
-        if complete_ms > 0 { ms = ms.min(complete_ms) } else { _ = unknown.insert(key) }
+    let time = ResultTime::of(snapshot);
+    if time.is_known() {
+        return Ok(time.ms(None));
     }
-    // A partition without a complete upload owes the store nothing from before it was created or tiered.
-    if !unknown.is_empty() {
-        let lacks_all = |it: &Snapshot| !result_times(&it.state).any(|(key, _)| unknown.contains(&key));
-        // An earlier snapshot has a later time if the clock was set back in between.
-        let earlier = place.find_before(store, *epoch, &lacks_all).await?.map(|it| it.written_ms);
-        ms = ms.min(earlier.filter(|it| *it <= snapshot.written_ms).unwrap_or(0));
-    }
-    Ok((ms - skew_ms(&snapshot.state, snapshot.interval)).max(0))
+    Ok(time.ms(place.find_before(store, *epoch, &|it| time.precedes_unknown(it)).await?.as_ref()))
 }
 
 /// Gives the partitions of the groups' topics their further batches. Returns the groups that they change.

@@ -5,12 +5,12 @@
 
 use super::blocks::LedLog;
 use super::downloads::Downloads;
-use super::upload::{Stop, can_replace_copy, uploadable_end};
+use super::upload::{Stop, leader_log};
 use super::uploads::Uploads;
 use crate::objects::TierContext;
-use ringlog_backup::rebuild::{ObjectWriter, Purpose, Rebuild, Rebuilt, Remains};
+use ringlog_backup::rebuild::{ObjectWriter, Purpose, Rebuild, Remains};
 use ringlog_backup::{Depth, Labels, Place, probe, read_sound, scan};
-use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, TopicPartition, weighted_chunks};
 use ringlog_cluster::{TierChange, TierCommand, TierHead, Topic};
 use ringlog_io::{ObjectError, TimeSlice};
 use ringlog_log::state::PriorState;
@@ -18,7 +18,7 @@ use ringlog_metrics::condition::StoreWork;
 use ringlog_shard_replicas::{Partition, Replicas};
 use ringlog_storage::LogContents;
 use ringlog_tier::contents::Label;
-use ringlog_tier::cover::Reach;
+use ringlog_tier::cover::{Reach, Rebuilt};
 use ringlog_tier::{Entry, Takeover};
 use std::ops::Range;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ const AUDITS_PER_DEEP_AUDIT: u32 = 6;
 const PROBES_PER_AUDIT: usize = 256;
 const PROBES_PER_PARTITION: usize = 64;
 /// One scan of the store takes no further partitions at this many blocks, whose labels it keeps in memory.
-const SCANNED_BLOCKS: u64 = 200_000;
+const SCANNED_BLOCKS: usize = 200_000;
 
 pub(super) async fn audit_task(downloads: Rc<Downloads>, uploads: Rc<Uploads>) {
     let (node, replicas, mut tour) = (downloads.node(), downloads.replicas(), Tour::default());
@@ -125,7 +125,7 @@ struct Damaged {
 }
 
 struct Audit<'a> {
-    downloads: &'a Downloads,
+    downloads: &'a Rc<Downloads>,
     node: &'a TierContext,
     replicas: &'a Replicas,
     is_deep: bool,
@@ -143,15 +143,14 @@ impl Audit<'_> {
     }
 
     fn can_upload_again(&self, key: TopicPartition, head: &TierHead) -> bool {
-        self.replicas.with(key, |it| can_replace_copy(it, head) && uploadable_end(it) >= head.end())
-            == Some(true)
+        let log = self.replicas.with(key, leader_log);
+        log.is_some_and(|it| it.can_replace_copy(head) && it.uploadable_end >= head.end())
     }
 
     /// The uploaded offsets that the disk has too.
     fn local_offsets(&self, key: TopicPartition, head: &TierHead) -> Range<Offset> {
-        let local = |it: &Partition| it.replica().log().log_start()..uploadable_end(it);
-        let Range { start, end } = self.replicas.with(key, local).unwrap_or(0..0);
-        start.max(head.start)..end.min(head.end())
+        let log = self.replicas.with(key, leader_log).unwrap_or_default();
+        log.start.max(head.start)..log.uploadable_end.min(head.end())
     }
 
     /// What the store has of an index. With `probes`, that leaves out the lost blocks that the disk could replace.
@@ -203,14 +202,9 @@ impl Audit<'_> {
 
     async fn repair_all(&mut self) -> Result<(), String> {
         let node = self.node;
-        while !self.damaged.is_empty() {
-            let (takeovers, mut blocks) = (self.own_takeovers().await?, 0);
-            let mut has_room = |more: u64| {
-                blocks += more;
-                blocks - more < SCANNED_BLOCKS
-            };
-            let some: Vec<_> =
-                self.damaged.extract_if(.., |it| has_room(it.scanned_blocks.unwrap_or(0))).collect();
+        let blocks = |it: &Damaged| usize::try_from(it.scanned_blocks.unwrap_or(0)).unwrap_or(usize::MAX);
+        for some in weighted_chunks(std::mem::take(&mut self.damaged), SCANNED_BLOCKS, blocks) {
+            let takeovers = self.own_takeovers().await?;
             let mut labels: Labels =
                 some.iter().filter_map(|it| it.scanned_blocks.map(|_| (it.key, Vec::new()))).collect();
             if !labels.is_empty() {
@@ -269,7 +263,7 @@ impl Audit<'_> {
             partition: key,
             leader_epoch,
             base: head.manifest,
-            head: rebuilt.write(&writer, Purpose::Repair).await?,
+            head: writer.write(&rebuilt, Purpose::Repair).await?,
         };
         node.check_claim().await?;
         node.tier_command(TierCommand::Commit { epoch, changes: vec![change] })
@@ -340,7 +334,7 @@ impl Audit<'_> {
             let block =
                 log.read_block(from..end, from, bytes_max, &slice).await.map_err(|stop| match stop {
                     Stop::Failed(why) => why,
-                    Stop::NoRoom | Stop::Outdated => "the log has changed meanwhile".to_owned(),
+                    Stop::OverBudget | Stop::Outdated => "the log has changed meanwhile".to_owned(),
                 })?;
             next = block.0.offsets.end;
             let label =

@@ -9,13 +9,15 @@ use ringlog_shard_replicas::Partition;
 use ringlog_storage::{Batches, LogContents};
 use ringlog_tier::{Aborted, Block};
 use std::ops::Range;
+use std::rc::Rc;
 
 /// The most that one step reads from the log.
 const READ_BYTES: usize = 1 << 20;
 
 /// A log, for as long as this replica leads it in one epoch.
+#[derive(Clone, Copy)]
 pub(super) struct LedLog<'a> {
-    pub(super) downloads: &'a Downloads,
+    pub(super) downloads: &'a Rc<Downloads>,
     pub(super) key: TopicPartition,
     pub(super) epoch: LeaderEpoch,
 }
@@ -23,11 +25,10 @@ pub(super) struct LedLog<'a> {
 impl LedLog<'_> {
     pub(super) fn with<T>(&self, look: impl FnOnce(&Partition) -> T) -> Result<T, Stop> {
         let replicas = self.downloads.replicas();
-        replicas
-            .leads(self.key)
-            .filter(|it| *it == self.epoch)
-            .and_then(|_| replicas.with(self.key, look))
-            .ok_or(Stop::Outdated)
+        if replicas.leads(self.key) != Some(self.epoch) {
+            return Err(Stop::Outdated);
+        }
+        replicas.with(self.key, look).ok_or(Stop::Outdated)
     }
 
     /// Reads a block of about `bytes_max` from the start of `offsets`. It ends after `beyond`, and has no batches below the
@@ -42,7 +43,7 @@ impl LedLog<'_> {
         let (replicas, node, key) = (self.downloads.replicas(), self.downloads.node(), self.key);
         let (local_start, compactions) =
             self.with(|it| (it.replica().log().log_start(), it.tier().compactions))?;
-        let (first, mut pieces, mut bytes) = (offsets.start.max(local_start), Vec::new(), 0);
+        let (first, mut buffers, mut bytes) = (offsets.start.max(local_start), Vec::new(), 0);
         let is_unchanged =
             |it: &Partition| it.replica().log().log_start() <= first && it.tier().compactions == compactions;
         let mut next = first;
@@ -61,7 +62,7 @@ impl LedLog<'_> {
                 .last()
                 .map_or(offsets.end, |(meta, _)| meta.last_offset() + 1);
             bytes += read.iter().map(Bytes::len).sum::<usize>();
-            pieces.extend(read);
+            buffers.extend(read);
         }
         let offsets = offsets.start..next.min(offsets.end);
         let aborted: Vec<_> = self.with(|it| {
@@ -74,7 +75,7 @@ impl LedLog<'_> {
                 })
                 .collect()
         })?;
-        let bytes = Block::encode(key, offsets, &aborted, &pieces);
+        let bytes = Block::encode(key, offsets, &aborted, &buffers);
         Ok((
             Block::decode(bytes.clone())
                 .map_err(|error| Stop::Failed(format!("the log's batches are invalid: {error}")))?,

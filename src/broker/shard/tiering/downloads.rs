@@ -2,7 +2,7 @@
 //! that a long read of blocks doesn't evict the manifests that uploads need.
 
 use crate::objects::TierContext;
-use ringlog_backup::{check_blob, read_span};
+use ringlog_backup::{check_blob, read_extent};
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Semaphore, TopicPartition};
@@ -200,7 +200,7 @@ impl Downloads {
             Kind::Page => |bytes| Index::decode_page(bytes).map(|it| Blob::Page(it.into())),
             Kind::Block => |bytes| Block::decode(bytes).map(|it| Blob::Block(it.into())),
         };
-        let read = read_span(node.objects(), at, at).await;
+        let read = read_extent(node.objects(), at, at).await;
         // Downloads tend to end together, and checking them all at once would hold up the producers.
         let turn = take_turn(&self.checks, node.world()).await;
         let outcome = read.and_then(|bytes| check_blob(at, bytes, decode));

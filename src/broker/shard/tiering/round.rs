@@ -3,9 +3,9 @@
 
 use super::downloads::Downloads;
 use super::objects::ASTRAY;
-use super::upload::{Stop, Upload};
+use super::upload::{Stop, Uploader};
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition, join_all};
+use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
 use ringlog_cluster::{Location, ObjectId, TierChange, TierCommand};
 use ringlog_io::{ObjectError, TimeSlice};
 use ringlog_metrics::condition::StoreWork;
@@ -13,8 +13,8 @@ use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::ToTiering;
 use ringlog_tier::contents::measure;
 use ringlog_tier::packing::{Lifetime, pack};
+use ringlog_tier::upload::NewBlob;
 use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// The manifests that are downloaded at the same time.
@@ -28,32 +28,19 @@ const RETRY_PAUSES: [u64; 4] = [0, 1, 2, 4];
 /// attempt, or from the first failure if an object is finished.
 const FRUITLESS_MAX: Duration = Duration::from_secs(30);
 
-/// A blob, and bytes that have to follow it.
-pub(super) struct NewBlob {
-    pub(super) topic: TopicId,
-    pub(super) lifetime: Lifetime,
-    pub(super) pieces: Vec<Bytes>,
-}
-
-impl NewBlob {
-    fn len(&self) -> usize {
-        self.pieces.iter().map(Bytes::len).sum()
-    }
-}
-
 /// The partitions that aren't named have failed.
 #[derive(Default)]
 pub(super) struct Ended {
     /// Each partition with the end of its tier.
     pub(super) committed: Vec<(TopicPartition, Offset)>,
-    /// The partitions for which the round had no room.
+    /// The partitions for which the round had no budget left.
     pub(super) postponed: Vec<TopicPartition>,
     /// Whether the round's objects may have gone to another place than the cluster's.
     pub(super) is_astray: bool,
 }
 
 pub(super) struct Round<'a> {
-    pub(super) downloads: &'a Rc<Downloads>,
+    pub(super) downloads: &'a Downloads,
     /// Whether the objects wait for the blobs of other shards.
     pub(super) shares_objects: bool,
     /// The memory for the round's blobs.
@@ -65,10 +52,11 @@ pub(super) struct Round<'a> {
 }
 
 impl Round<'_> {
-    pub(super) async fn run(&self, mut uploads: Vec<Upload>, may_write: bool) -> Ended {
+    pub(super) async fn run(&self, mut uploads: Vec<Uploader<'_>>, may_write: bool) -> Ended {
         let (node, mut epoch) = (self.downloads.node(), u64::MAX);
         let _hold = node.hold_epoch();
-        let mut writing: Vec<_> = uploads.iter_mut().filter(|it| it.needs_store() && may_write).collect();
+        let mut writing: Vec<_> =
+            uploads.iter_mut().filter(|it| it.upload().needs_store() && may_write).collect();
         let has_written = !writing.is_empty();
         let mut failure = self.write(&mut writing, &mut epoch).await.err().map(String::from);
         if failure.is_some() {
@@ -81,10 +69,11 @@ impl Round<'_> {
             && let Err(why) = self.check_claim().await
         {
             (failure, ended.is_astray) = (Some(why), true);
-            uploads.retain(|it| !it.has_new_manifest());
+            uploads.retain(|it| !it.upload().has_new_manifest());
         }
         for some in uploads.chunks(CHANGES_PER_COMMAND) {
-            let changes: Vec<TierChange> = some.iter().filter_map(Upload::change).collect();
+            let now_ms = node.agreed_now().wall_ms;
+            let changes: Vec<TierChange> = some.iter().filter_map(|it| it.upload().change(now_ms)).collect();
             // A change of the active controller is no fault of the store.
             if !changes.is_empty()
                 && let Err(refusal) = node.tier_command(TierCommand::Commit { epoch, changes }).await
@@ -97,7 +86,7 @@ impl Round<'_> {
             let key = upload.key();
             match upload.end() {
                 Ok(end) => ended.committed.push((key, end)),
-                Err(Stop::NoRoom) => ended.postponed.push(key),
+                Err(Stop::OverBudget) => ended.postponed.push(key),
                 Err(Stop::Failed(why)) => {
                     failure = failure.or_else(|| Some(format!("{}: {why}", node.name_of(key))))
                 }
@@ -120,26 +109,26 @@ impl Round<'_> {
     }
 
     /// Lowers `epoch` to that of the oldest new object.
-    async fn write(&self, uploads: &mut [&mut Upload], epoch: &mut u64) -> Result<(), ObjectError> {
+    async fn write(&self, uploads: &mut [&mut Uploader<'_>], epoch: &mut u64) -> Result<(), ObjectError> {
         let world = self.downloads.node().world();
-        let (slice, mut room, mut blobs) = (TimeSlice::begin(world), self.bytes, Vec::new());
+        let (slice, mut budget, mut blobs) = (TimeSlice::begin(world), self.bytes, Vec::new());
         for some in uploads.chunks_mut(MANIFESTS_AT_ONCE) {
-            let loaded = join_all(some.iter_mut().map(|it| it.load_manifest(room > 0))).await;
+            let loaded = join_all(some.iter_mut().map(|it| it.load_manifest(budget > 0))).await;
             // If the store is away, each further attempt would take as long.
-            room = if loaded.contains(&true) { room } else { 0 };
+            budget = if loaded.contains(&true) { budget } else { 0 };
             for upload in some {
-                blobs.extend(upload.cut(&mut room, &slice).await);
+                blobs.extend(upload.cut(&mut budget, &slice).await);
                 slice.yield_if_over(world).await;
             }
         }
         let began_ms = self.downloads.node().now().mono_ms;
         let (mut locations, mut manifests) = (self.put(blobs, epoch).await?.into_iter(), Vec::new());
-        (self.report_speed)(Some((self.bytes - room, self.downloads.node().now().mono_ms - began_ms)));
+        (self.report_speed)(Some((self.bytes - budget, self.downloads.node().now().mono_ms - began_ms)));
         for upload in uploads.iter_mut() {
             manifests.extend(upload.next_manifest(&mut locations).await);
             slice.yield_if_over(world).await;
         }
-        if manifests.iter().map(NewBlob::len).sum::<usize>() < self.bytes / 16 {
+        if manifests.iter().map(NewBlob::bytes).sum::<usize>() < self.bytes / 16 {
             (self.free_memory)();
         }
         let mut locations = self.put(manifests, epoch).await?.into_iter();
@@ -153,15 +142,15 @@ impl Round<'_> {
         let small = |number: usize| u32::try_from(number).expect("an object is below 4 GiB");
         let (slice, mut locations) = (TimeSlice::begin(node.world()), Vec::new());
         for blob in &blobs {
-            locations.push(measure(&blob.pieces));
+            locations.push(measure(&blob.buffers));
             slice.yield_if_over(node.world()).await;
         }
-        let objects = pack(&blobs.iter().map(|it| (it.topic, it.lifetime, it.len())).collect::<Vec<_>>());
-        let pieces =
-            |members: &[usize]| members.iter().flat_map(|index| blobs[*index].pieces.clone()).collect();
+        let objects = pack(&blobs.iter().map(|it| (it.topic, it.lifetime, it.bytes())).collect::<Vec<_>>());
+        let buffers =
+            |members: &[usize]| members.iter().flat_map(|index| blobs[*index].buffers.clone()).collect();
         let has_objects = Cell::new(*epoch < u64::MAX);
         let written = join_all(objects.iter().map(|(lifetime, members)| {
-            self.with_retries(&has_objects, || self.put_object(*lifetime, pieces(members)))
+            self.with_retries(&has_objects, || self.put_object(*lifetime, buffers(members)))
         }))
         .await;
         for ((_, members), written) in objects.iter().zip(written) {
@@ -169,7 +158,7 @@ impl Round<'_> {
             *epoch = object.epoch.min(*epoch);
             for &index in members {
                 locations[index] = Location { object, position: small(position), ..locations[index] };
-                position += blobs[index].len();
+                position += blobs[index].bytes();
             }
         }
         Ok(locations)
@@ -205,9 +194,9 @@ impl Round<'_> {
         blobs: Vec<Bytes>,
     ) -> Result<(ObjectId, usize), ObjectError> {
         let node = self.downloads.node();
-        match self.shares_objects {
-            true => node.ask(FIRST_SHARD, |from| ToTiering::Pack { from, lifetime, blobs }).await,
-            false => Ok((node.put_object(blobs).await?, 0)),
+        if self.shares_objects {
+            return node.ask(FIRST_SHARD, |from| ToTiering::Pack { from, lifetime, blobs }).await;
         }
+        Ok((node.put_object(blobs).await?, 0))
     }
 }

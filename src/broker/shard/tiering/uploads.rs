@@ -1,8 +1,9 @@
 //! Decides which of the partitions that this shard leads go up when, and reports how far they lag.
 
+use super::blocks::LedLog;
 use super::downloads::Downloads;
 use super::round::Round;
-use super::upload::{Upload, uploadable_end};
+use super::upload::{Uploader, leader_log};
 use super::witnesses::Witnesses;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
@@ -190,7 +191,7 @@ impl Uploads {
         }
         let is_new = std::mem::replace(&mut led.survey, survey.number) == 0;
         let log = partition.replica().log();
-        let (from, upto) = (head.end(), uploadable_end(partition));
+        let (from, upto) = (head.end(), leader_log(partition).uploadable_end);
         let bytes = bytes_between(from, upto, local.segments_after(from));
         if survey.ends_interval || is_new && bytes >= INHERITED_BYTES_MIN {
             // A new leader doesn't know yet how much of its log is committed.
@@ -327,7 +328,8 @@ impl Uploads {
         for (key, step_bytes) in &taken {
             let led = self.led.borrow().get(key).map(|it| (it.epoch, it.progress.clone()));
             uploads.extend(led.and_then(|(epoch, progress)| {
-                Upload::begin(&self.downloads, &self.witnesses, *key, epoch, progress, *step_bytes)
+                let log = LedLog { downloads: &self.downloads, key: *key, epoch };
+                Uploader::begin(log, &self.witnesses, progress, *step_bytes)
             }));
             slice.yield_if_over(node.world()).await;
         }

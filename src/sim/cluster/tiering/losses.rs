@@ -14,7 +14,7 @@ use crate::world::wall_ms;
 use futures_lite::future::zip;
 use ringlog_admin::settings::Resource;
 use ringlog_backup::rebuild::Remains;
-use ringlog_backup::restore::{Options, Undo};
+use ringlog_backup::restore::{Options, find_undo, undo};
 use ringlog_backup::{PATIENCE, Patient, verify};
 use ringlog_base::{Offset, SortedSet, TopicPartition};
 use ringlog_cluster::TierHead;
@@ -317,12 +317,12 @@ fn a_takeover_can_be_undone_after_the_new_cluster_has_written_and_swept() {
             check_locked_out(old, "has taken it over").await;
             new.until_swept().await;
             new.exec.kill(new.tasks);
-            let undo = Undo::find(&old.bucket, None)
+            let found = find_undo(&old.bucket, None)
                 .await
                 .expect("the store has no faults")
                 .expect("it isn't undone yet");
-            undo.run(&old.bucket).await.expect("the store has no faults");
-            assert!(undo.has_run && matches!(Undo::find(&old.bucket, None).await, Ok(None)));
+            undo(&old.bucket, &found).await.expect("the store has no faults");
+            assert!(found.has_run && matches!(find_undo(&old.bucket, None).await, Ok(None)));
             check_locked_out(&new, "has taken it over").await;
             writer.write(PLACE).await;
             old.until_saved(PLACE).await;

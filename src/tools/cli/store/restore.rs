@@ -134,7 +134,7 @@ async fn rehearse(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -
 }
 
 async fn undo(flags: &Restore, store: &dyn ObjectStore) -> Result<(), String> {
-    let Some(undo) = Undo::find(store, flags.to).await? else {
+    let Some(undo) = restore::find_undo(store, flags.to).await? else {
         print_line("The last restore is undone already.");
         return Ok(());
     };
@@ -143,7 +143,7 @@ async fn undo(flags: &Restore, store: &dyn ObjectStore) -> Result<(), String> {
         "the owner of the place",
         &Vec::from_iter(undo.has_run.then(|| loss.to_owned())),
     )? {
-        undo.run(store).await?;
+        restore::undo(store, &undo).await?;
         print_line(
             "The former cluster owns the place again, and goes on by itself. Stop the new brokers, and empty their data directories.",
         );
@@ -170,7 +170,8 @@ async fn run(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -> Res
         || snapshot.state.tier().heads().map(|(_, it)| it.all.bytes).sum::<u64>() < SMALL_STORE_BYTES;
     let plan = Plan::make(store, options(flags, conf, store, reads_all).await?).await?;
     report::print_plan(&plan);
-    if place.is_given_back() && snapshot.state.tier().status().claim != place.claims.last().copied() {
+    let is_given_back = Undo::claim_to_fence(&place.claims, None) == Ok(None);
+    if is_given_back && snapshot.state.tier().status().claim != place.claims.last().copied() {
         print_line(
             "This is the state of a restore that was undone, because the former cluster hasn't saved one since.",
         );

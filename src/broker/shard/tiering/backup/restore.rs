@@ -3,11 +3,8 @@
 
 use crate::objects::TierContext;
 use ringlog_backup::{read_snapshot, restore};
-use ringlog_cluster::{Command, CommandOutcome, TierCommand, TierStatus};
+use ringlog_cluster::{CommandOutcome, TierCommand, TierStatus};
 use ringlog_conf::ConfigLayers;
-
-/// A proposal ends with the command that brings it to this many partitions, users or ACLs.
-const ENTRIES_PER_PROPOSAL: usize = 500;
 
 /// Does nothing while brokers are missing. Another broker can repeat all of it.
 ///
@@ -23,18 +20,9 @@ pub(super) async fn run(node: &TierContext, status: TierStatus) -> Result<(), St
         node.conf().layers.value(name).0 == value
             && (!node.conf().cluster.has_peers() || ConfigLayers::default().value(name).0 == value)
     };
-    let mut commands = restore::commands(&snapshot, &is_configured).into_iter();
-    while commands.len() > 0 && node.view().read().tier().status() == status {
-        let (mut some, mut entries) = (Vec::new(), 0);
-        while entries < ENTRIES_PER_PROPOSAL
-            && let Some(command) = commands.next()
-        {
-            entries += if let Command::Tier(TierCommand::RestoreTopic { heads, .. }) = &command {
-                heads.len()
-            } else {
-                1
-            };
-            some.push(command);
+    for some in restore::proposals(&snapshot, &is_configured) {
+        if node.view().read().tier().status() != status {
+            break;
         }
         for outcome in node.command(some).await {
             if let CommandOutcome::Refused(refusal) = outcome {

@@ -1,9 +1,9 @@
 //! Keeps each topic's effective retention, although the settings of single brokers don't come back.
 
-use super::plan::{Options, Planned};
+use super::{Options, Planned};
+use crate::{Retention, Snapshot, retention_limits};
 use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::{MetadataRecord, is_internal_topic};
-use ringlog_tier::{Retention, Snapshot, retention_limits};
 use ringlog_wire::Str;
 
 const LIMITS: [&str; 2] = ["retention.ms", "retention.bytes"];
@@ -18,8 +18,9 @@ pub struct Expiring {
     pub limits: [i64; 2],
 }
 
-/// Gives topics the limits of their most generous replica. Returns `Plan::pinned` and `Plan::expiring`.
-pub(super) fn keep_retention(
+/// Gives topics the limits of their most generous replica. Returns the settings that topics get, each with its topic, name
+/// and value, and the topics that would lose records at once.
+pub fn keep_retention(
     snapshot: &mut Snapshot,
     partitions: &SortedMap<TopicPartition, Planned>,
     options: &Options,
