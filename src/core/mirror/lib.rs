@@ -10,6 +10,7 @@
 //! | `tiering` | whether a copy is tiered |
 //! | `offsets`, `holdback`, `absences` | which offsets of groups may be stored or deleted here, and when |
 //! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
+//! | `supervision` | what a supervisor keeps of its rounds, how it paces them, and what it proposes |
 //! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
 //! | `reversal` | where the logs of a former primary are cut, so that they become copies |
@@ -36,6 +37,7 @@ mod session;
 pub mod shares;
 mod source;
 pub mod status;
+pub mod supervision;
 pub mod tiering;
 pub mod topics;
 

@@ -1,16 +1,17 @@
 //! Keeps the list of a mirror's omissions from round to round. An entry leaves only on evidence, because the list
 //! matters most when the source is failing.
 
-use crate::coverage::{ACLS, Coverage, GROUP_SETTINGS, GROUPS, State, Subject};
+use crate::coverage::{self, ACLS, Coverage, GROUP_SETTINGS, GROUPS, State, Subject};
 use crate::finding::unlisted;
 use crate::{Finding, Findings, SourceView};
 use ringlog_base::{SortedMap, SortedSet, TopicId};
-use ringlog_cluster::{ClusterState, OMISSIONS_MAX, Omission, OmissionCause, OmittedSubject};
+use ringlog_cluster::{ClusterState, MirrorCommand, OMISSIONS_MAX, Omission, OmissionCause, OmittedSubject};
+use ringlog_wire::Str;
 use std::time::Duration;
 
 /// An error about groups or ACLs counts as an omission after this time. A source often fails in parts, and the errors of its
 /// last minutes must not hold up the failover.
-const PATIENCE: Duration = Duration::from_mins(15);
+const ERROR_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// What a round has shown, apart from its findings.
 #[derive(Debug, Default)]
@@ -21,10 +22,24 @@ pub struct RoundEvidence {
     pub settled: SortedSet<String>,
 }
 
+impl RoundEvidence {
+    /// `stores` says whether the round tries to store positions. Only that shows which groups are refused here.
+    #[must_use]
+    pub fn new(cluster: &ClusterState, mirror: &str, source: &SourceView, stores: bool) -> Self {
+        // The topics that were taken for deleted, and that the source shows again.
+        let is_back = |it: &&Omission| match (&it.subject, &it.cause) {
+            (OmittedSubject::Topic(name), OmissionCause::Deleted) => source.named(name).is_some(),
+            _ => false,
+        };
+        let returned = cluster.mirror_scope(mirror).omissions.iter().filter(is_back);
+        let settled = returned.map(|it| it.subject.to_string()).collect();
+        RoundEvidence { is_conclusive: stores && is_comparable(cluster, mirror, source), settled }
+    }
+}
+
 /// Whether a round compares the groups of all topics that aren't promoted, with a source that still has most of these
 /// topics. A source that has lost its metadata lacks the omitted topics and groups too.
-#[must_use]
-pub fn is_comparable(cluster: &ClusterState, mirror: &str, source: &SourceView) -> bool {
+fn is_comparable(cluster: &ClusterState, mirror: &str, source: &SourceView) -> bool {
     let open = || cluster.topics_of_mirror(mirror).filter(|(_, it)| !it.phase.is_promoted());
     let gone = open().filter(|(it, _)| source.topic(&it.name, it.id).is_err()).count();
     open().all(|(_, it)| it.phase.is_fetching()) && (gone == 0 || 2 * gone < open().count())
@@ -44,19 +59,26 @@ pub fn find_deleted(cluster: &ClusterState, topics: &[TopicId], source: &SourceV
     }
 }
 
-/// The subjects of the topics that were taken for deleted, and that the source shows again.
+/// The command that stores the next list, if that differs from the `known` one.
 #[must_use]
-pub fn find_returned(known: &[Omission], source: &SourceView) -> Vec<String> {
-    let is_back = |it: &&Omission| match (&it.subject, &it.cause) {
-        (OmittedSubject::Topic(name), OmissionCause::Deleted) => source.named(name).is_some(),
-        _ => false,
-    };
-    known.iter().filter(is_back).map(|it| it.subject.to_string()).collect()
+pub fn command(
+    cluster: &ClusterState,
+    mirror: Str,
+    known: &[Omission],
+    round: &Coverage,
+    evidence: &RoundEvidence,
+) -> Option<MirrorCommand> {
+    let mut omissions = revise(known, round, evidence);
+    omissions.retain(|it| !coverage::is_mended(cluster, &mirror, it));
+    (omissions != known).then_some(MirrorCommand::NoteOmissions {
+        mirror,
+        omissions,
+        is_coded: cluster.codes_omissions(),
+    })
 }
 
 /// The next list, which has one entry for each subject.
-#[must_use]
-pub fn revise(known: &[Omission], round: &Coverage, evidence: &RoundEvidence) -> Vec<Omission> {
+fn revise(known: &[Omission], round: &Coverage, evidence: &RoundEvidence) -> Vec<Omission> {
     let has_failed = |subject: &str| round.states.get(subject).is_some_and(|it| *it > State::Accepted);
     let stays = |omission: &&Omission| {
         let subject = &omission.subject.to_string();
@@ -87,7 +109,7 @@ impl FailingSince {
             let is_group = matches!(Subject::of(&subject), Subject::Group(_));
             if is_error && (is_group || [GROUPS, GROUP_SETTINGS, ACLS].contains(&subject.as_str())) {
                 let since = earlier.get(&subject).copied().unwrap_or(now);
-                if now >= since + PATIENCE {
+                if now >= since + ERROR_TIMEOUT {
                     found.left_out(&subject, text);
                 }
                 self.0.insert(subject, since);

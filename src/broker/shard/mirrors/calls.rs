@@ -1,6 +1,6 @@
 //! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
 
-use super::{group_settings, log_starts, share_groups};
+use super::share_groups;
 use ringlog_base::memory::Holder;
 use ringlog_base::{
     Call, ErrorCode, NodeId, Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all,
@@ -11,7 +11,7 @@ use ringlog_group::call::{GroupOp, GroupReply, ReversedTopic};
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
 use ringlog_mirror::coverage::MIRROR;
 use ringlog_mirror::offsets::Stored;
-use ringlog_mirror::{Finding, Problem};
+use ringlog_mirror::{Finding, Problem, supervision};
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_shard_context::message::{PeerLane, ToMirrors};
 use ringlog_shard_context::node::NodeContext;
@@ -93,13 +93,9 @@ pub(super) async fn gather(node: &NodeContext, mirror: &Str) -> (Reports, Vec<Fi
 pub(super) async fn commit(node: &NodeContext, is_final: bool, all: Vec<GroupOffsets>) -> Vec<Refused> {
     let (mut by_broker, mut refused) = (SortedMap::<NodeId, Vec<GroupOffsets>>::new(), Vec::new());
     for GroupOffsets { group, offsets } in all {
-        let leader = node
-            .view()
-            .group_partition(&group)
-            .and_then(|key| Some(node.view().read().partition(key)?.leader));
         for offsets in offsets.chunks(OFFSETS_PER_CALL_MAX) {
             let part = GroupOffsets { group: group.clone(), offsets: offsets.to_vec() };
-            match leader.filter(|leader| leader.0 >= 0) {
+            match coordinator_of(node, &group) {
                 Some(leader) => by_broker.entry(leader).or_default().push(part),
                 None => refused.extend(refuse_all(&part, ErrorCode::CoordinatorNotAvailable)),
             }
@@ -129,14 +125,21 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
             pending.extend(node.every_owner().map(|shard| node.ask_now(shard, report)));
         }
         MirrorCall::StoreShares { is_final, groups } => {
-            all = share_groups::store_here(node, is_final, &groups).await
+            return share_groups::store_here(node, is_final, &groups).await;
         }
-        MirrorCall::Rewind { log_ends } => all.coordinators = rewind_here(node, log_ends).await,
+        MirrorCall::Rewind { log_ends } => {
+            let topics = log_ends.into_iter().map(|(id, ends)| reversed_topic(&node.view().read(), id, ends));
+            let Some(topics) = topics.collect() else { return all };
+            return call_led_coordinators(node, GroupOp::Rewind(topics)).await;
+        }
         MirrorCall::Raise { is_final, log_starts } => {
-            all = log_starts::raise_here(node, is_final, log_starts).await
+            let log_starts = SortedMap::from_iter(log_starts);
+            return call_led_coordinators(node, GroupOp::RaiseMirrored { is_final, log_starts }).await;
         }
-        MirrorCall::ListShares => all = share_groups::list_here(node).await,
-        MirrorCall::FindMoved { groups } => all = group_settings::find_moved(node, &groups).await,
+        MirrorCall::ListShares => return call_led_coordinators(node, GroupOp::ListMirroredShares).await,
+        MirrorCall::FindMoved { groups } => {
+            return call_led_coordinators(node, GroupOp::FindMoved(groups)).await;
+        }
         MirrorCall::Outline { epochs } => {
             let ask = |shard| {
                 node.ask_now(shard, |from| ToMirrors::Outline { from, epochs: epochs.clone() }.into())
@@ -175,15 +178,25 @@ fn led_coordinators(node: &NodeContext) -> Vec<TopicPartition> {
     })
 }
 
-/// Calls each group coordinator of this broker.
-pub(super) async fn call_led_coordinators(
-    node: &NodeContext,
-    op: &dyn Fn() -> GroupOp,
-) -> Vec<(TopicPartition, GroupReply)> {
-    join_all(
-        led_coordinators(node).into_iter().map(async |key| (key, call_coordinator(node, key, op()).await)),
-    )
-    .await
+/// Calls each group coordinator of this broker, and merges the replies of those that succeed.
+async fn call_led_coordinators(node: &NodeContext, op: GroupOp) -> MirrorReply {
+    let (mut all, led) = (MirrorReply::default(), led_coordinators(node));
+    let replies = join_all(led.iter().map(|key| call_coordinator(node, *key, op.clone()))).await;
+    led.into_iter().zip(replies).for_each(|(key, reply)| all.merge(mirror_reply(key, reply)));
+    all
+}
+
+fn mirror_reply(coordinator: TopicPartition, reply: GroupReply) -> MirrorReply {
+    let answered = MirrorReply { coordinators: vec![coordinator], ..MirrorReply::default() };
+    let refusal =
+        |(group, topic): (_, Option<_>)| (group, topic.unwrap_or(TopicId::ZERO), ErrorCode::NonEmptyGroup);
+    match reply {
+        GroupReply::Mirrored(stored) => MirrorReply { stored, ..answered },
+        GroupReply::Moved(moved) => {
+            MirrorReply { refused: moved.into_iter().map(refusal).collect(), ..answered }
+        }
+        _ => MirrorReply::default(),
+    }
 }
 
 /// Calls a coordinator of this broker.
@@ -195,13 +208,6 @@ pub(super) async fn call_coordinator(
     let mut reply = GroupReply::Failed(ErrorCode::RequestTimedOut);
     node.within(COMMIT_TIMEOUT, async { reply = node.call_here(Call { partition, op }).await }).await;
     reply
-}
-
-/// The copies of a mirror that a reversal has made, by name.
-fn reversed_topics(node: &NodeContext, mirror: &str) -> SortedMap<Str, ReversedTopic> {
-    let cluster = node.view().read();
-    let copies = cluster.topics_of_mirror(mirror).filter(|(_, it)| !it.phase.is_promoted());
-    copies.filter_map(|(topic, _)| reversed_topic(&cluster, topic.id, Vec::new())).collect()
 }
 
 fn reversed_topic(
@@ -218,40 +224,30 @@ fn reversed_topic(
     Some((topic.name.clone(), ReversedTopic { id, at_ms: reversal.at_ms, shared_ends, log_ends }))
 }
 
-/// Answers `MirrorCall::Rewind` with the coordinators that have stored the result.
-async fn rewind_here(node: &NodeContext, log_ends: Vec<(TopicId, Vec<Offset>)>) -> Vec<TopicPartition> {
-    let topics: Option<SortedMap<Str, ReversedTopic>> =
-        log_ends.into_iter().map(|(id, ends)| reversed_topic(&node.view().read(), id, ends)).collect();
-    let Some(topics) = topics else { return Vec::new() };
-    let replies = call_led_coordinators(node, &|| GroupOp::Rewind(topics.clone())).await;
-    replies
-        .into_iter()
-        .filter(|(_, reply)| matches!(reply, GroupReply::Mirrored(_)))
-        .map(|(key, _)| key)
-        .collect()
-}
-
 pub(super) async fn keep_here(node: &NodeContext, coordinator: TopicPartition, mirror: &str) -> MirrorReply {
-    let reversed = reversed_topics(node, mirror);
+    let copies = || supervision::topics(&node.view().read(), mirror, |it| !it.is_promoted()).into_iter();
+    let reversed =
+        SortedMap::from_iter(copies().filter_map(|id| reversed_topic(&node.view().read(), id, Vec::new())));
     if !reversed.is_empty()
         && let GroupReply::Failed(_) = call_coordinator(node, coordinator, GroupOp::Rewind(reversed)).await
     {
         return MirrorReply::default();
     }
-    let topics = {
-        let cluster = node.view().read();
-        cluster
-            .topics_of_mirror(mirror)
-            .filter(|(_, it)| !it.phase.is_promoted())
-            .map(|(topic, _)| topic.id)
-            .collect()
-    };
-    match call_coordinator(node, coordinator, GroupOp::KeepMirrored(topics)).await {
-        GroupReply::Mirrored(stored) => {
-            MirrorReply { stored, coordinators: vec![coordinator], ..MirrorReply::default() }
-        }
-        _ => MirrorReply::default(),
-    }
+    mirror_reply(
+        coordinator,
+        call_coordinator(node, coordinator, GroupOp::KeepMirrored(copies().collect())).await,
+    )
+}
+
+/// The broker that coordinates a group here, if there is one.
+pub(super) fn coordinator_of(node: &NodeContext, group: &str) -> Option<NodeId> {
+    let key = node.view().group_partition(group)?;
+    node.view().read().partition(key).filter(|it| it.has_leader()).map(|it| it.leader)
+}
+
+/// Empty for a topic that was deleted.
+pub(super) fn topic_name(node: &NodeContext, id: TopicId) -> Str {
+    node.view().read().topic_by_id(id).map(|it| it.name.clone()).unwrap_or_default()
 }
 
 /// Stores the offsets of a group whose coordinator is on this shard. Each topic's phase is checked in the same step,
@@ -292,11 +288,8 @@ pub(super) async fn commit_here(
         match call_coordinator(node, coordinator, op).await {
             GroupReply::Commit(response) => refused.extend(response.topics.iter().filter_map(|topic| {
                 let code = topic.partitions.iter().map(|it| it.error_code).find(|code| *code != 0)?;
-                Some((
-                    group.clone(),
-                    topic.topic_id,
-                    ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError),
-                ))
+                let error = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
+                Some((group.clone(), topic.topic_id, error))
             })),
             GroupReply::Failed(error) => refused = refuse_all(&offsets, error),
             _ => unreachable!("a commit has the reply of a commit"),

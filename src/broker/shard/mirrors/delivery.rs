@@ -6,10 +6,11 @@ use super::source::Source;
 use super::{calls, share_groups};
 use ringlog_admin::{api, transactions};
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
+use ringlog_cluster::Phase;
 use ringlog_mirror::absences::Absences;
 use ringlog_mirror::coverage::GROUPS;
 use ringlog_mirror::holdback::{Holdback, Positions, Release};
-use ringlog_mirror::{Findings, Problem, SourceView};
+use ringlog_mirror::{Findings, Problem, SourceView, supervision};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use std::time::Duration;
@@ -106,13 +107,7 @@ impl Holding<'_> {
         for &broker in self.view.brokers.keys() {
             await_markers(source, broker).await?;
         }
-        let topics = Vec::from_iter(
-            node.view()
-                .read()
-                .topics_of_mirror(self.mirror)
-                .filter(|(_, it)| it.phase.follows_source())
-                .map(|it| it.0.id),
-        );
+        let topics = supervision::topics(&node.view().read(), self.mirror, Phase::follows_source);
         let ends = source.ends_of(self.view, &topics).await;
         let (reports, _) = calls::gather(&node, self.mirror).await;
         self.holdback.seal((&node.view().read(), topics), (self.view, ends), &reports, node.world().mono())
@@ -163,8 +158,7 @@ pub(super) async fn release(
     match release {
         Release::Ready(positions) => store(node, Round::Regular, positions, findings).await,
         Release::Waiting(key, since) if node.world().mono() >= since + NOTED_WAIT => {
-            let name =
-                node.view().read().topic_by_id(key.topic).map(|it| it.name.clone()).unwrap_or_default();
+            let name = calls::topic_name(node, key.topic);
             findings.note(
                 GROUPS,
                 format!("their positions are as far behind as topic {name}, which may have their results"),

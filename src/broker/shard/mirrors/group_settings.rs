@@ -9,8 +9,7 @@ use ringlog_admin::shares::LETTERS_TOPIC;
 use ringlog_admin::{Refusal, api};
 use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
 use ringlog_cluster::{Command, CommandOutcome, MirrorCommand};
-use ringlog_group::call::{GroupOp, GroupReply};
-use ringlog_mirror::call::{MirrorCall, MirrorReply};
+use ringlog_mirror::call::MirrorCall;
 use ringlog_mirror::group_settings::{self, Configs, FOLLOWED_DEFAULTS};
 use ringlog_mirror::offsets::{CopiedEnds, subject};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
@@ -164,21 +163,4 @@ async fn store(
         }
     }
     Ok(())
-}
-
-/// Answers `MirrorCall::FindMoved`.
-pub(super) async fn find_moved(node: &NodeContext, groups: &[Str]) -> MirrorReply {
-    let mut all = MirrorReply::default();
-    for (coordinator, reply) in
-        calls::call_led_coordinators(node, &|| GroupOp::FindMoved(groups.to_vec())).await
-    {
-        if let GroupReply::Moved(moved) = reply {
-            let refusal = |(group, topic): (_, Option<_>)| {
-                (group, topic.unwrap_or(TopicId::ZERO), ErrorCode::NonEmptyGroup)
-            };
-            all.refused.extend(moved.into_iter().map(refusal));
-            all.coordinators.push(coordinator);
-        }
-    }
-    all
 }

@@ -22,6 +22,7 @@ pub(super) const GROUPS_AT_ONCE: usize = 64;
 const EMPTY: &str = "Empty";
 
 /// A group of the source.
+#[derive(Clone, Default)]
 pub(super) struct SourceGroup {
     pub(super) name: Str,
     /// Its type in ListGroups; empty if the source names no type.
@@ -29,9 +30,9 @@ pub(super) struct SourceGroup {
     pub(super) coordinator: i32,
     pub(super) has_members: bool,
     /// False if only its copied offsets here speak of it.
-    is_listed: bool,
+    pub(super) is_listed: bool,
     /// The partitions in which it has a copied offset.
-    stored: Vec<TopicPartition>,
+    pub(super) stored: Vec<TopicPartition>,
 }
 
 impl SourceGroup {
@@ -56,8 +57,7 @@ pub(super) enum Round {
     Last,
 }
 
-/// Lists the selected groups of all brokers. A group that was deleted, or whose coordinator is moving, is on no broker's
-/// list. So the missing groups that have `stored` offsets are looked up.
+/// Lists the selected groups of all brokers, and those that have `stored` offsets.
 pub(super) async fn list(
     source: &mut Source,
     (view, selection): (&SourceView, &Selection),
@@ -91,27 +91,33 @@ pub(super) async fn list(
         }
     }
     let selection = selection.clone();
-    let select = move || Vec::from_iter(stored.into_iter().filter(|(name, _)| selection.has_group(name)));
-    for (name, stored) in source.node().world().compute(select).await {
-        match source.run(None, &cluster::find_coordinator(CoordinatorType::Group, &name)).await {
-            Ok((coordinator, _)) => drop(found.insert(
-                name.clone(),
-                SourceGroup {
-                    name,
-                    kind: Str::EMPTY,
-                    coordinator,
-                    has_members: false,
-                    is_listed: false,
-                    stored,
-                },
-            )),
-            Err(problem) => {
-                findings.error("groups", problem.text);
-                break;
-            }
-        }
-    }
+    let select = move || stored.into_iter().filter(|(name, _)| selection.has_group(name)).collect();
+    let unlisted = source.node().world().compute(select).await;
+    found.extend(locate(source, unlisted, findings).await.into_iter().map(|it| (it.name.clone(), it)));
     found.into_values().collect()
+}
+
+/// Finds the coordinators of groups that are on no broker's list. Only a coordinator can say whether such a group was
+/// deleted, or its coordinator was moving.
+pub(super) async fn locate(
+    source: &mut Source,
+    unlisted: Stored,
+    findings: &mut Findings,
+) -> Vec<SourceGroup> {
+    let mut found = Vec::new();
+    for (name, stored) in unlisted {
+        let located = source.run(None, &cluster::find_coordinator(CoordinatorType::Group, &name)).await;
+        let Ok((coordinator, _)) = located.map_err(|problem| findings.error("groups", problem.text)) else {
+            break;
+        };
+        found.push(SourceGroup { name, coordinator, stored, ..SourceGroup::default() });
+    }
+    found
+}
+
+/// The groups and partitions that have a copied position.
+pub(super) fn stored_of(some: &[SourceGroup]) -> SortedSet<(Str, TopicPartition)> {
+    some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key))).collect()
 }
 
 /// Copies the settings of groups, and their offsets in some topics. Returns the groups that have an offset in these topics.
@@ -136,11 +142,8 @@ pub(super) async fn copy(
             let read = read(source, some, (ends, round), findings).await;
             let Ok(offsets) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
             copied.extend(offsets.iter().map(|it| it.group.clone()));
-            let stored =
-                some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key))).collect();
-            delivery
-                .deliver(source, (Positions { offsets, starts: Vec::new() }, Some(stored)), findings)
-                .await;
+            let positions = Positions { offsets, starts: Vec::new() };
+            delivery.deliver(source, (positions, Some(stored_of(some))), findings).await;
         }
     }
     delivery.flush(source, true, findings).await;
@@ -157,8 +160,7 @@ pub(super) async fn store(
     for (group, topic, error) in calls::commit(node, round == Round::Last, offsets).await {
         // The copy of the topic has ended meanwhile, and the promotion takes its last offsets.
         if round != Round::Regular || error != ErrorCode::FencedLeaderEpoch {
-            let topic = node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
-            explain_refusal(&group, &topic, error, findings);
+            explain_refusal(&group, &calls::topic_name(node, topic), error, findings);
         }
     }
 }

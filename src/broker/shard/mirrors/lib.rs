@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `source` | connections to a source, and the questions to it |
 //! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
-//! | `activity` | tracks the quiet partitions, which fetches and metrics skip |
+//! | `entries` | tracks the quiet partitions, which fetches and metrics skip |
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
 //! | `standby` | another broker supervises while that broker can't reach the source |
 //! | `survey`, `hidden`, `groups`, `group_settings`, `share_groups`, `delivery` | one round of that work |
@@ -44,6 +44,7 @@ use ringlog_base::{SortedMap, SortedSet, join_all};
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::MirrorReply;
 use ringlog_mirror::coverage::State;
+use ringlog_mirror::supervision::not_compared;
 use ringlog_shard_context::log_access::MirrorLog;
 use ringlog_shard_context::message::ToMirrors;
 use ringlog_shard_context::node::NodeContext;
@@ -111,9 +112,8 @@ impl Mirrors {
                 let copier = self.copiers.borrow().get(&mirror).filter(|_| with_partitions).cloned();
                 let partitions = copier.map(|it| it.reports()).unwrap_or_default();
                 let is_due = node.is_first() && node.view().read().first_active_broker() == Some(node.id());
-                let found = self.supervisors.borrow().get(&mirror).map(|it| it.findings());
-                let mut findings =
-                    found.unwrap_or_else(|| Vec::from_iter(is_due.then(supervisor::not_compared)));
+                let found = self.supervisors.borrow().get(&mirror).map(|it| it.supervision().findings());
+                let mut findings = found.unwrap_or_else(|| Vec::from_iter(is_due.then(not_compared)));
                 findings.extend(self.stands_in.borrow().contains(&mirror).then(|| standby::note(node.id())));
                 out.answer(from, Box::new(MirrorReply { partitions, findings, ..MirrorReply::default() }));
             }
@@ -183,7 +183,8 @@ impl Mirrors {
             copiers.extract_if(.., |name, it| current(name).is_none_or(|mirror| !it.works_for(mirror)));
         obsolete.for_each(|(_, copier)| copier.end());
         let obsolete = supervisors.extract_if(.., |name, it| {
-            !supervises(name) || current(name).is_none_or(|mirror| !it.works_for(&cluster, mirror))
+            !supervises(name)
+                || current(name).is_none_or(|mirror| !it.supervision().works_for(&cluster, mirror))
         });
         obsolete.for_each(|(_, supervisor)| supervisor.end());
         for mirror in cluster.mirrors().filter(|_| !node.is_draining()) {
@@ -217,8 +218,9 @@ impl Mirrors {
         let quiet_ms = self.copiers.borrow().values().map(|copier| copier.quiet_lag_ms()).max();
         let lag_ms = reports.iter().map(|it| it.lag_ms).fold(quiet_ms.unwrap_or(0), i64::max);
         metrics.mirror_lag_seconds.set(usize::try_from(lag_ms).unwrap_or(0));
-        let count =
-            |states: &[State]| self.supervisors.borrow().values().map(|it| it.count(states)).sum::<usize>();
+        let count = |states: &[State]| {
+            self.supervisors.borrow().values().map(|it| it.supervision().count(states)).sum::<usize>()
+        };
         metrics.mirror_subjects_left_out.set(count(&[State::LeftOut]));
         metrics.mirror_subjects_unknown.set(count(&[State::Starting, State::Unknown]));
         metrics.mirror_partitions_stopped.set(problems(true));

@@ -2,10 +2,9 @@
 //! held back (`ringlog_mirror::holdback`).
 
 use super::calls;
-use ringlog_base::{LeaderEpoch, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
+use ringlog_base::{LeaderEpoch, SortedMap, SortedSet, TopicId};
 use ringlog_cluster::MetadataVersion;
-use ringlog_group::call::{GroupOp, GroupReply};
-use ringlog_mirror::call::{MirrorCall, MirrorReply};
+use ringlog_mirror::call::MirrorCall;
 use ringlog_mirror::promotion;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
@@ -52,21 +51,4 @@ pub(super) async fn raise(
     }
     raised.extend(reply.stored.into_iter().map(|(group, _)| group));
     knows_all && calls::are_all(node, &reply.coordinators)
-}
-
-/// Answers `MirrorCall::Raise`.
-pub(super) async fn raise_here(
-    node: &NodeContext,
-    is_final: bool,
-    log_starts: Vec<(TopicPartition, Offset)>,
-) -> MirrorReply {
-    let (log_starts, mut all) = (SortedMap::from_iter(log_starts), MirrorReply::default());
-    let op = || GroupOp::RaiseMirrored { is_final, log_starts: log_starts.clone() };
-    for (coordinator, reply) in calls::call_led_coordinators(node, &op).await {
-        if let GroupReply::Mirrored(raised) = reply {
-            all.stored.extend(raised);
-            all.coordinators.push(coordinator);
-        }
-    }
-    all
 }

@@ -84,7 +84,7 @@ impl Promoter {
         let is_due = |phase| matches!(phase, Phase::Promoting { .. } | Phase::Closing { is_failover: false });
         loop {
             if supervisor.topics(is_due).is_empty() {
-                supervisor.forget_obstacles();
+                supervisor.supervision().forget_obstacles();
                 supervisor.until(|| !supervisor.topics(is_due).is_empty()).await;
             }
             if supervisor.is_ended() {
@@ -107,7 +107,7 @@ impl Promoter {
             self.finish(&mut own).await.unwrap_or_else(|problem| own.error("source", problem.text));
             let is_waiting_here = !own.has_error() && !supervisor.topics(|phase| phase == closing).is_empty();
             findings.extend(own.into_list());
-            supervisor.set_promotion_findings(findings);
+            supervisor.supervision().set_promotion_findings(findings);
             node.world().sleep(if is_waiting_here { CLOSING_PAUSE } else { SOURCE_PAUSE }).await;
         }
     }

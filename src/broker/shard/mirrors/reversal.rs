@@ -7,7 +7,7 @@ use ringlog_admin::mirrors::Action;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::{ErrorCode, SortedMap, TopicId};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, Mirror, MirrorCommand, TopicToReverse, decide, is_internal_topic,
+    Command, CommandError, CommandOutcome, Mirror, MirrorCommand, TopicToReverse, is_internal_topic,
 };
 use ringlog_mirror::reversal::{self, Cleanup, Comparison};
 use ringlog_mirror::topics::subject;
@@ -22,7 +22,7 @@ use std::time::Duration;
 const FROZEN_MS: i64 = 60_000;
 
 /// A comparison is repeated for this long, because leaders may not know their new epochs yet.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request in progress.
@@ -33,12 +33,9 @@ struct Job<'a> {
     response: &'a mut AlterMirrorResponse,
 }
 
-fn checked(outcome: Option<CommandOutcome>) -> Result<(), CommandError> {
-    if let Some(CommandOutcome::Refused(error)) = outcome { Err(error) } else { Ok(()) }
-}
-
 async fn execute(node: &NodeContext, command: MirrorCommand) -> Result<(), CommandError> {
-    checked(node.command(vec![Command::Mirror(command)]).await.pop())
+    let outcome = node.command(vec![Command::Mirror(command)]).await.pop();
+    if let Some(CommandOutcome::Refused(error)) = outcome { Err(error) } else { Ok(()) }
 }
 
 pub(super) async fn run(
@@ -49,9 +46,6 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let mut mirror = {
         let cluster = node.view().read();
-        // Brokers of an older version know neither the commands nor the calls of a reversal.
-        let nothing = Command::Mirror(MirrorCommand::Freeze { topics: Vec::new(), until_ms: 0 });
-        checked(Some(decide(&cluster, nothing).1))?;
         let action = if cluster.mirror(&request.name).is_some() { Action::Update } else { Action::Create };
         request::definition(&cluster, action, request)?
     };
@@ -159,7 +153,7 @@ impl Job<'_> {
     /// Puts the cuts into the response. Returns the topics if the request has accepted these cuts.
     async fn plan(&mut self, topics: &[(TopicId, Cleanup)]) -> Option<Vec<TopicToReverse>> {
         let world = self.source.node().world().clone();
-        let until = world.mono() + PATIENCE;
+        let until = world.mono() + COMPARISON_TIMEOUT;
         loop {
             match self.try_plan(topics).await {
                 Err(problem) if !problem.is_stop && world.mono() < until => world.sleep(RETRY_PAUSE).await,

@@ -3,13 +3,12 @@
 use super::calls;
 use super::delivery::Delivery;
 use super::group_settings;
-use super::groups::{GROUPS_AT_ONCE, Round, SourceGroup, create_group_topic, explain_failure};
+use super::groups::{self, GROUPS_AT_ONCE, Round, SourceGroup, create_group_topic, explain_failure};
 use super::source::{Source, problem_of};
 use ringlog_admin::groups::GroupType;
-use ringlog_admin::{CoordinatorType, api, cluster, shares};
+use ringlog_admin::{api, shares};
 use ringlog_base::memory::Holder;
-use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicPartition, join_all};
-use ringlog_cluster::NO_LEADER;
+use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_mirror::call::{GroupStarts, MirrorCall, MirrorReply};
@@ -22,13 +21,6 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_share::STATE_TOPIC;
 use ringlog_share::call::{GROUP_ID_BYTES_MAX, GroupAction, ShareGroupOp, ShareGroupReply};
 use ringlog_wire::Str;
-
-/// A share group that the source lists, or that has mirrored start offsets here.
-struct Share {
-    name: Str,
-    stored: Vec<TopicPartition>,
-    has_members: bool,
-}
 
 /// Copies the settings of all groups, and then the positions of the share groups, which depend on their settings. Returns
 /// the share groups that have a position in the topics of `ends`.
@@ -46,15 +38,21 @@ pub(super) async fn copy_with_settings(
     let stores = round != Round::DryRun;
     let stored = if stores { list_stored(&node, selection, ends).await } else { Ok(Stored::new()) };
     let knows_stored = stored.is_ok();
-    let stored = stored.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
-    for (coordinator, shares) in locate(source, listed, stored, findings).await {
+    let mut stored = stored.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
+    let with_stored =
+        |it: &SourceGroup| SourceGroup { stored: stored.remove(&it.name).unwrap_or_default(), ..it.clone() };
+    let mut all = Vec::from_iter(listed.iter().filter(|it| it.is(GroupType::Share)).map(with_stored));
+    all.extend(groups::locate(source, stored, findings).await);
+    all.order_by_key(|it| it.coordinator);
+    for shares in all.chunk_by(|one, other| one.coordinator == other.coordinator) {
         for some in shares.chunks(GROUPS_AT_ONCE) {
-            let read = read(source, (coordinator, some), &at_end, (ends, round), findings).await;
+            let read = read(source, some, &at_end, (ends, round), findings).await;
             let Ok(starts) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
             copied.extend(starts.iter().map(|it| it.group.clone()));
-            let stored = some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key)));
             let positions = Positions { offsets: Vec::new(), starts };
-            delivery.deliver(source, (positions, knows_stored.then(|| stored.collect())), findings).await;
+            delivery
+                .deliver(source, (positions, knows_stored.then(|| groups::stored_of(some))), findings)
+                .await;
         }
     }
     copied
@@ -82,36 +80,15 @@ async fn list_stored(
     Ok(node.world().compute(select).await)
 }
 
-/// Sorts the groups by their coordinators at the source. Only a coordinator can say that an unlisted group was deleted.
-async fn locate(
-    source: &mut Source,
-    listed: &[SourceGroup],
-    mut stored: Stored,
-    findings: &mut Findings,
-) -> SortedMap<i32, Vec<Share>> {
-    let mut found = SortedMap::<i32, Vec<Share>>::new();
-    for it in listed.iter().filter(|it| it.is(GroupType::Share)) {
-        let (name, stored) = (it.name.clone(), stored.remove(&it.name).unwrap_or_default());
-        found.entry(it.coordinator).or_default().push(Share { name, stored, has_members: it.has_members });
-    }
-    for (name, stored) in stored {
-        let located = source.run(None, &cluster::find_coordinator(CoordinatorType::Group, &name)).await;
-        let Ok((coordinator, _)) = located.map_err(|problem| findings.error("groups", problem.text)) else {
-            break;
-        };
-        found.entry(coordinator).or_default().push(Share { name, stored, has_members: false });
-    }
-    found
-}
-
 /// Reads the positions of groups that have the same coordinator. Groups without a start to store are left out.
 async fn read(
     source: &mut Source,
-    (coordinator, some): (i32, &[Share]),
+    some: &[SourceGroup],
     at_end: &SortedMap<Str, bool>,
     (ends, round): (&CopiedEnds, Round),
     findings: &mut Findings,
 ) -> Result<Vec<GroupStarts>, Problem> {
+    let coordinator = some[0].coordinator;
     let is_kafka = !source.connection(Some(coordinator)).await?.versions().has(api::ALTER_MIRROR);
     let operations = Vec::from_iter(some.iter().map(|it| shares::positions(&it.name, 0).catching()));
     let requests = Vec::from_iter(operations.iter().map(|it| &it.request));
@@ -121,8 +98,8 @@ async fn read(
         let (cluster, index) = (node.view().read(), key.partition.0.unsigned_abs() as usize);
         cluster.mirrored(key.topic).and_then(|it| it.partitions.get(index)).map_or(0, |it| it.backlog_end)
     };
-    for ((Share { name, stored, has_members }, operation), reply) in some.iter().zip(&operations).zip(replies)
-    {
+    for ((group, operation), reply) in some.iter().zip(&operations).zip(replies) {
+        let SourceGroup { name, stored, has_members, .. } = group;
         node.world().yield_now().await;
         let positions = match operation.read(&reply).map_err(problem_of)? {
             Ok(positions) => positions,
@@ -166,9 +143,7 @@ pub(super) async fn store(
     create_group_topic(node, STATE_TOPIC).await;
     let mut by_broker = SortedMap::<_, Vec<GroupStarts>>::new();
     for starts in all {
-        let coordinator = node.view().group_partition(&starts.group);
-        let leader = coordinator.and_then(|key| Some(node.view().read().partition(key)?.leader));
-        by_broker.entry(leader.filter(|it| *it != NO_LEADER)).or_default().push(starts);
+        by_broker.entry(calls::coordinator_of(node, &starts.group)).or_default().push(starts);
     }
     let calls = by_broker.iter().map(async |(broker, groups)| {
         calls::call(node, (*broker)?, MirrorCall::StoreShares { is_final, groups: groups.clone() }).await
@@ -178,9 +153,7 @@ pub(super) async fn store(
             Some(reply) => {
                 findings.extend(reply.findings);
                 for (group, topic, error) in reply.refused {
-                    let topic =
-                        node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
-                    explain_refusal(&group, &topic, error, findings);
+                    explain_refusal(&group, &calls::topic_name(node, topic), error, findings);
                 }
             }
             None => groups
@@ -227,16 +200,4 @@ pub(super) async fn store_here(node: &NodeContext, is_final: bool, groups: &[Gro
         }
     }
     MirrorReply { findings: findings.into_list(), refused, ..MirrorReply::default() }
-}
-
-/// Answers `MirrorCall::ListShares`.
-pub(super) async fn list_here(node: &NodeContext) -> MirrorReply {
-    let mut all = MirrorReply::default();
-    for (coordinator, reply) in calls::call_led_coordinators(node, &|| GroupOp::ListMirroredShares).await {
-        if let GroupReply::Mirrored(stored) = reply {
-            all.stored.extend(stored);
-            all.coordinators.push(coordinator);
-        }
-    }
-    all
 }

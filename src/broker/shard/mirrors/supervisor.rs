@@ -1,6 +1,6 @@
 //! The supervisor of a mirror follows the source's topics, settings, ACLs and groups. It runs on the active broker with
 //! the lowest ID, or on a broker that stands in. Two supervisors may work for a moment, so each change checks what it
-//! relies on.
+//! relies on. `ringlog_mirror::supervision` decides.
 
 use super::delivery::{self, Delivery};
 use super::groups::{self, Round};
@@ -11,48 +11,23 @@ use super::survey::Among;
 use super::{calls, log_starts, standby, survey};
 use ringlog_audit::{Author, of_acl};
 use ringlog_base::notify::Notify;
-use ringlog_base::{SortedMap, SortedSet, TopicId, plural};
-use ringlog_cluster::{
-    ClusterState, Command, CommandOutcome, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
-};
+use ringlog_base::{SortedSet, TopicId};
+use ringlog_cluster::{ClusterState, Command, CommandOutcome, Mirror, MirrorCommand, Phase};
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::absences::Absences;
 use ringlog_mirror::call::Reports;
-use ringlog_mirror::coverage::{self, Coverage, Facts, State};
+use ringlog_mirror::coverage::{self, Coverage};
 use ringlog_mirror::holdback::{Holdback, is_reversing};
 use ringlog_mirror::offsets::{self, CopiedEnds};
-use ringlog_mirror::omissions::{self, FailingSince, RoundEvidence};
+use ringlog_mirror::omissions::{self, RoundEvidence};
 use ringlog_mirror::promotion::SourceEnds;
+use ringlog_mirror::supervision::{self, Supervision};
 use ringlog_mirror::{Finding, Findings, Problem, Selection, SourceView, promotion, topics};
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
-use std::time::Duration;
-
-/// The pause after a round is this many times the round's duration, within the limits below. So a large source isn't
-/// kept busy.
-const PAUSE_FACTOR: u32 = 5;
-const PAUSE_MIN: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// `MirroredTopic::tombstones_after_ms` is raised when it is behind by this part (1/8) of `delete.retention.ms`, but not
-/// more often than each ten seconds.
-const TOMBSTONE_SHARE: i64 = 8;
-const TOMBSTONE_STEP_MS_MIN: i64 = 10_000;
-
-/// The topics that one proposal creates or changes have about this many partitions at most.
-const PARTITIONS_AT_ONCE: usize = 2000;
-
-/// The finding until a supervisor has finished its first round.
-pub(super) fn not_compared() -> Finding {
-    Finding { is_error: true, subject: coverage::MIRROR.into(), text: coverage::NOT_COMPARED.into() }
-}
-
-fn last_reversal_ms(cluster: &ClusterState, mirror: &Mirror) -> Option<i64> {
-    cluster.topics_of_mirror(&mirror.name).filter_map(|(it, _)| Some(cluster.reversal(it.id)?.at_ms)).max()
-}
 
 /// What a round leaves for the next one.
 #[derive(Default)]
@@ -71,15 +46,7 @@ pub(super) struct Supervisor {
     node: Rc<NodeContext>,
     /// The mirror as it was when the tasks were started.
     mirror: Mirror,
-    /// The time of the last reversal before this supervisor started. A later reversal invalidates its findings.
-    reversed_ms: Option<i64>,
-    /// What the last round has found, and what keeps topics from being promoted.
-    round_findings: RefCell<Vec<Finding>>,
-    promotion_findings: RefCell<Vec<Finding>>,
-    /// The first errors that both of the last two rounds have found.
-    lasting_errors: RefCell<Vec<Finding>>,
-    /// The subjects that had an error after the last round.
-    states: RefCell<SortedMap<String, State>>,
+    supervision: RefCell<Supervision>,
     /// Notified when the metadata may have changed.
     changed: Notify,
     is_ended: Cell<bool>,
@@ -87,29 +54,19 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn start(node: &Rc<NodeContext>, cluster: &ClusterState, mirror: &Mirror) -> Rc<Self> {
-        let reversed_ms = last_reversal_ms(cluster, mirror);
-        let (states, promotion_findings, lasting_errors, changed, is_ended) = Default::default();
-        let (node, mirror) = (node.clone(), mirror.clone());
         let supervisor = Rc::new(Supervisor {
-            node,
-            mirror,
-            reversed_ms,
-            round_findings: RefCell::new(vec![not_compared()]),
-            states,
-            promotion_findings,
-            lasting_errors,
-            changed,
-            is_ended,
+            node: node.clone(),
+            mirror: mirror.clone(),
+            supervision: RefCell::new(Supervision::new(cluster, mirror)),
+            changed: Notify::default(),
+            is_ended: Cell::new(false),
         });
         supervisor.node.world().spawn(supervisor.clone().supervise_task());
         supervisor
     }
 
-    pub(super) fn works_for(&self, cluster: &ClusterState, mirror: &Mirror) -> bool {
-        let own = &self.mirror;
-        (&own.source_cluster, &own.source, &own.rules)
-            == (&mirror.source_cluster, &mirror.source, &mirror.rules)
-            && self.reversed_ms == last_reversal_ms(cluster, mirror)
+    pub(super) fn supervision(&self) -> RefMut<'_, Supervision> {
+        self.supervision.borrow_mut()
     }
 
     pub(super) fn wake(&self) {
@@ -134,32 +91,19 @@ impl Supervisor {
         &self.mirror
     }
 
-    pub(super) fn findings(&self) -> Vec<Finding> {
-        [&self.promotion_findings, &self.round_findings].iter().flat_map(|it| it.borrow().clone()).collect()
-    }
-
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        let fault = |Finding { subject, text, .. }: Finding| Condition::MirrorFault {
+        let fault = |(Finding { subject, text, .. }, is_stop)| Condition::MirrorFault {
             mirror: self.mirror.name.to_string(),
-            is_stop: self.states.borrow().get(&subject) >= Some(&State::Stopped),
+            is_stop,
             subject,
             why: text,
         };
-        self.lasting_errors.borrow().iter().cloned().map(fault).collect()
-    }
-
-    /// The number of subjects in these states.
-    pub(super) fn count(&self, states: &[State]) -> usize {
-        self.states.borrow().values().filter(|it| states.contains(it)).count()
-    }
-
-    fn assess(&self, found: Findings, reports: Option<&Reports>) -> Coverage {
-        coverage::assess(&self.node.view().read(), &self.mirror.name, Facts { found, reports, accepted: &[] })
+        self.supervision().lasting_errors().take(LISTED_MAX).map(fault).collect()
     }
 
     /// Whether the findings have no error but accepted omissions, which become notes.
     pub(super) async fn permits(&self, selection: &Selection, findings: &mut Findings) -> bool {
-        let coverage = self.assess(std::mem::take(findings), None);
+        let coverage = self.supervision().assess(&self.node.view().read(), std::mem::take(findings));
         if coverage.findings.has_error() {
             self.store_omissions(&coverage, selection, RoundEvidence::default()).await;
         }
@@ -167,63 +111,36 @@ impl Supervisor {
         !findings.has_error()
     }
 
-    pub(super) fn set_promotion_findings(&self, findings: Findings) {
-        self.promotion_findings.replace(findings.into_list());
-    }
-
-    /// Keeps only the notes of the last promotion. It may have ended before anybody has asked for them.
-    pub(super) fn forget_obstacles(&self) {
-        self.promotion_findings.borrow_mut().retain(|finding| !finding.is_error);
-    }
-
     /// The mirror's topics whose phase meets a condition.
     pub(super) fn topics(&self, is_wanted: impl Fn(Phase) -> bool) -> Vec<TopicId> {
-        let cluster = self.node.view().read();
-        cluster
-            .topics_of_mirror(&self.mirror.name)
-            .filter(|(_, it)| is_wanted(it.phase))
-            .map(|(it, _)| it.id)
-            .collect()
+        supervision::topics(&self.node.view().read(), &self.mirror.name, is_wanted)
     }
 
     async fn supervise_task(self: Rc<Self>) {
         let (world, mut source) = (self.node.world(), Source::new(&self.node, &self.mirror));
         let selection = match survey::selection(world, &self.mirror).await {
             Ok(selection) => selection,
-            Err(text) => {
-                return drop(self.round_findings.replace(vec![Finding {
-                    is_error: true,
-                    subject: "mirror".into(),
-                    text,
-                }]));
-            }
+            Err(text) => return self.supervision().fail(text),
         };
         world.spawn(Promoter::new(self.clone(), source.fork(), selection.clone()).run());
-        let (mut was_cut_off, mut earlier, mut failing) =
-            (false, Earlier::default(), FailingSince::default());
+        let mut earlier = Earlier::default();
         while !self.is_ended() {
             let (began, mut findings) = (world.mono(), Findings::default());
             let result = self.round(&mut source, (&selection, &mut earlier), &mut findings).await;
             let is_cut_off = result.is_err() && !source.is_connected();
             let evidence =
                 result.map_err(|problem| findings.error("source", problem.text)).unwrap_or_default();
-            failing.mark(&mut findings, world.mono());
-            let round = self.assess(findings.clone(), None);
-            let is_complete = round.subjects(State::Unknown).next().is_none();
+            let round = self.supervision().end_round(&self.node.view().read(), &mut findings, world.mono());
             self.store_omissions(&round, &selection, evidence).await;
-            if std::mem::replace(&mut was_cut_off, is_cut_off)
-                && is_cut_off
-                && self.node.view().read().brokers().count() > 1
-            {
+            if self.supervision().needs_stand_in(&self.node.view().read(), is_cut_off) {
                 findings.extend(vec![standby::request(self.node.id())]);
             }
             match earlier.reports.take() {
                 Some(reports) => self.report(findings, &reports),
                 None => self.report(findings, &calls::gather(&self.node, &self.mirror.name).await.0),
             }
-            // A round that has waited for a broker that is down says nothing about the size of the source.
-            let took = if is_complete { world.mono().saturating_sub(began) } else { Duration::ZERO };
-            self.node.within((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX), self.until(|| false)).await;
+            let pause = supervision::pause_after(&round, world.mono().saturating_sub(began));
+            self.node.within(pause, self.until(|| false)).await;
         }
     }
 
@@ -238,26 +155,15 @@ impl Supervisor {
             };
             evidence.settled.extend(self.node.world().compute(unselected).await);
         }
-        let mut omissions = omissions::revise(&known, round, &evidence);
-        omissions.retain(|it| !coverage::is_mended(&self.node.view().read(), &mirror, it));
-        if omissions != known {
-            let is_coded = self.node.view().read().codes_omissions();
-            self.command(vec![MirrorCommand::NoteOmissions { mirror, omissions, is_coded }]).await;
-        }
+        let command = omissions::command(&self.node.view().read(), mirror, &known, round, &evidence);
+        self.command(Vec::from_iter(command)).await;
     }
 
     /// Keeps the findings for `ringlog mirror status`, and logs an error that has lasted for two rounds.
-    fn report(&self, mut found: Findings, reports: &Reports) {
-        coverage::recall(&self.node.view().read(), &self.mirror.name, |_| true, &mut found);
-        let mut states = self.assess(found.clone(), Some(reports)).states;
-        states.retain(|_, state| *state > State::Accepted);
-        self.states.replace(states);
-        // The leaders report the problems of their partitions themselves.
-        let mut lasting = self.round_findings.replace(self.assess(found, None).findings.into_list());
-        lasting.retain(|it| it.is_error && self.round_findings.borrow().contains(it));
-        lasting.truncate(LISTED_MAX);
-        self.lasting_errors.replace(lasting);
-        if let Some(Finding { subject, text, .. }) = self.lasting_errors.borrow().first()
+    fn report(&self, found: Findings, reports: &Reports) {
+        let mut supervision = self.supervision();
+        supervision.publish(&self.node.view().read(), found, reports);
+        if let Some((Finding { subject, text, .. }, _)) = supervision.lasting_errors().next()
             && let Some(suppressed) = self.node.may_log("mirror round")
         {
             let mirror = self.mirror.name.as_str();
@@ -278,14 +184,7 @@ impl Supervisor {
             return earlier.raised.clear();
         }
         log_starts::raise(&self.node, &self.topics(Phase::follows_source), false, &mut earlier.raised).await;
-        if let Some(first) = earlier.raised.first() {
-            let text = format!(
-                "the source has deleted records after the positions of {}, such as group {first}; they go on at the \
-                 log's start, and the copy may lack the results of the deleted records",
-                plural(earlier.raised.len(), "group")
-            );
-            findings.note(coverage::GROUPS, text);
-        }
+        supervision::note_raised(&earlier.raised, findings);
     }
 
     async fn round(
@@ -303,26 +202,26 @@ impl Supervisor {
         let view = self.follow_topics(source, selection, Among::All(&mut earlier.hidden), findings).await?;
         let (reports, _) = calls::gather(&self.node, &self.mirror.name).await;
         let fetching = self.topics(Phase::is_fetching);
-        self.note_tombstones(&fetching, &reports).await;
+        let commands = {
+            let cluster = self.node.view().read();
+            supervision::tombstone_commands(&cluster, &self.node.settings(&cluster), &fetching, &reports)
+        };
+        self.command(commands).await;
         let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
-        let is_conclusive = stores && omissions::is_comparable(&self.node.view().read(), mirror, &view);
-        let returned =
-            omissions::find_returned(&self.node.view().read().mirror_scope(mirror).omissions, &view);
-        let mut evidence = RoundEvidence { is_conclusive, settled: returned.into_iter().collect() };
+        let mut evidence = RoundEvidence::new(&self.node.view().read(), mirror, &view, stores);
         omissions::find_deleted(&self.node.view().read(), &following, &view, findings);
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
             let knows_stored = knows_stored && !is_reversing(&self.node.view().read(), &fetching, &reports);
             let (now, retention) = (self.node.world().mono(), self.node.conf().groups.offsets_retention);
-            absences.begin_round(
-                listed.iter().filter_map(groups::SourceGroup::listing).collect(),
-                now,
-                retention,
-            );
+            let listings = listed.iter().filter_map(groups::SourceGroup::listing).collect();
+            absences.begin_round(listings, now, retention);
             let delivery = Delivery::regular(mirror, &view, (holdback, absences), knows_stored);
             let copied = groups::copy(source, (&view, selection), listed, (&ends, delivery), findings).await;
             absences.report(findings);
-            evidence.settled.extend(copied.iter().filter(|_| stores).map(|name| offsets::subject(name)));
+            if stores {
+                evidence.settled.extend(copied.iter().map(|name| offsets::subject(name)));
+            }
         }
         let watermarks = source.ends_of(&view, &fetching).await;
         promotion::find_withheld(&self.node.view().read(), &earlier.log_ends, &watermarks, findings);
@@ -332,10 +231,7 @@ impl Supervisor {
         if !self.topics(Phase::follows_source).is_empty() {
             self.follow_acls(source, selection, findings).await;
         }
-        let mut promoted = self.topics(|phase| !phase.follows_source());
-        let is_copied_back =
-            |own: &Topic| view.topics.get(&own.name).is_some_and(|it| topics::is_copied_back(own, it));
-        promoted.retain(|id| !self.node.view().read().topic_by_id(*id).is_some_and(is_copied_back));
+        let promoted = supervision::promoted(&self.node.view().read(), mirror, &view);
         let ends = source.ends_of(&view, &promoted).await;
         promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
         promotion::find_late_partitions(&self.node.view().read(), &promoted, &view, findings);
@@ -364,15 +260,8 @@ impl Supervisor {
         found: (&SourceView, &survey::Followed),
         findings: &mut Findings,
     ) -> Result<(), Problem> {
-        let mut changed =
-            survey::changed_topics(source, &self.mirror, found, findings).await?.into_iter().peekable();
-        while changed.peek().is_some() {
-            let mut count = 0;
-            let mut fits = |topic: &SourceTopic| {
-                count += topic.partitions.len();
-                count - topic.partitions.len() < PARTITIONS_AT_ONCE
-            };
-            let some = std::iter::from_fn(|| changed.next_if(&mut fits)).collect();
+        let changed = survey::changed_topics(source, &self.mirror, found, findings).await?;
+        for some in supervision::proposals(changed) {
             let (names, commands): (Vec<Str>, _) =
                 survey::commands(source, &self.mirror, some, findings).await?.into_iter().unzip();
             for (name, refusal) in names.iter().zip(self.command(commands).await) {
@@ -388,30 +277,24 @@ impl Supervisor {
         selection: &Selection,
         findings: &mut Findings,
     ) {
-        if self.mirror.rules.copies_acls
-            && let Some(command) = survey::acls(source, (&self.mirror, selection), &[], findings).await
-        {
-            let held = || {
-                SortedSet::from_iter(
-                    self.node
-                        .view()
-                        .read()
-                        .mirror(&self.mirror.name)
-                        .into_iter()
-                        .flat_map(|it| it.acls.clone()),
-                )
-            };
-            let before = held();
-            self.command(vec![command])
-                .await
-                .into_iter()
-                .flatten()
-                .for_each(|why| findings.error("ACLs", why));
-            let (after, author) = (held(), Author::inside(&format!("Mirror:{}", self.mirror.name)));
-            let added = after.difference(&before).map(|acl| of_acl("add-acl", acl));
-            let removed = before.difference(&after).map(|acl| of_acl("remove-acl", acl));
-            self.node.audit(added.chain(removed).map(|it| it.by(&author).ended([])));
+        if !self.mirror.rules.copies_acls {
+            return;
         }
+        let Some(command) = survey::acls(source, (&self.mirror, selection), &[], findings).await else {
+            return;
+        };
+        let held = || {
+            let cluster = self.node.view().read();
+            SortedSet::from_iter(cluster.mirror(&self.mirror.name).into_iter().flat_map(|it| it.acls.clone()))
+        };
+        let before = held();
+        for why in self.command(vec![command]).await.into_iter().flatten() {
+            findings.error("ACLs", why);
+        }
+        let (after, author) = (held(), Author::inside(&format!("Mirror:{}", self.mirror.name)));
+        let added = after.difference(&before).map(|acl| of_acl("add-acl", acl));
+        let removed = before.difference(&after).map(|acl| of_acl("remove-acl", acl));
+        self.node.audit(added.chain(removed).map(|it| it.by(&author).ended([])));
     }
 
     /// Copies offsets for a promotion, which has to know all offsets that are stored here.
@@ -436,28 +319,6 @@ impl Supervisor {
         };
         let listed = groups::list(source, (view, selection), stored, findings).await;
         groups::copy(source, (view, selection), listed, (ends, Delivery::direct(round)), findings).await;
-    }
-
-    /// Stores how current the copies of compacted topics are, so that a new leader doesn't take them for outdated.
-    async fn note_tombstones(&self, topics: &[TopicId], reports: &Reports) {
-        let commands = {
-            let cluster = self.node.view().read();
-            let settings = self.node.settings(&cluster);
-            let command = |&id: &TopicId| {
-                let (topic, mirrored) = cluster.topic_by_id(id).zip(cluster.mirrored(id))?;
-                topic.configs.get("cleanup.policy").filter(|policy| policy.contains("compact"))?;
-                let kept_ms =
-                    ringlog_conf::TopicConf::check(&topic.configs, &settings).ok()?.delete_retention_ms;
-                let times = promotion::partitions(&cluster, std::slice::from_ref(&id));
-                let after_ms =
-                    times.map(|(_, key, _)| Some(reports.get(&key)?.tombstones_after_ms)).min()??;
-                let is_due = after_ms.saturating_sub(mirrored.tombstones_after_ms)
-                    >= TOMBSTONE_STEP_MS_MIN.max(kept_ms / TOMBSTONE_SHARE);
-                is_due.then_some(MirrorCommand::NoteTombstones { topic: id, after_ms })
-            };
-            topics.iter().filter_map(command).collect()
-        };
-        self.command(commands).await;
     }
 
     /// Has commands executed, unless the supervisor has ended. Returns the reason for each that was refused.
