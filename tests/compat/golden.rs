@@ -231,9 +231,10 @@ fn every_client_and_every_served_api_was_recorded() {
     let is_codec = |name: &&&str| ["gzip", "snappy", "lz4", "zstd"].iter().any(|codec| name.ends_with(codec));
     let clients: Vec<&str> = folders.iter().filter(|name| !is_codec(name)).copied().collect();
     assert_eq!(clients, CLIENTS);
-    // Only `ringlog mirror` sends Ringlog's own APIs, and `tests/e2e/mirrors.rs` covers them.
+    // Only the `ringlog` command sends Ringlog's own APIs, and `tests/e2e` covers them.
     for api in API_TABLE.iter().filter(|api| {
-        !["AlterMirror", "DescribeMirrors", "DescribeTopicStorage", "ReadAuditLog"].contains(&api.name)
+        !["AlterMirror", "AlterStorage", "DescribeMirrors", "DescribeTopicStorage", "ReadAuditLog"]
+            .contains(&api.name)
     }) {
         assert!(frames.iter().any(|frame| frame.key == api.key), "no client sent {}", api.name);
     }

@@ -42,6 +42,10 @@ fn erase_succeeds_only_when_no_file_has_a_deleted_record() {
     assert_eq!(files_with_marker(&dir), [] as [PathBuf; 0]);
     assert_eq!(cluster.expect("consume kept --stop-at-end", ""), "one\ntwo\n");
     assert!(!cluster.expect("config describe --broker 1", "").contains("storage.erase"));
+    cluster.expect("config alter --broker 1 --unset storage.erase.request", "");
+    assert!(
+        cluster.refused("config alter --broker 1 --set storage.erase.request=1").contains("storage.erase")
+    );
 }
 
 #[test]

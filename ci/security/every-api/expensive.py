@@ -426,6 +426,11 @@ def _(state):
     yield "first page", 0, {"Cursor": "", "SinceMs": 0}
 
 
+@expensive("AlterStorage")
+def _(state):
+    yield "unknown tokens", 0, {"GivesUp": True, "Ids": list(range(16_384))}
+
+
 @expensive("DescribeCluster")
 def _(state):
     yield "operations", 2, {"IncludeClusterAuthorizedOperations": True, "IncludeFencedBrokers": True}

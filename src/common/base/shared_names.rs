@@ -4,10 +4,6 @@
 /// broker can lead. Apache Kafka has no equivalent.
 pub const MAINTENANCE_KEY: &str = "broker.maintenance";
 
-/// The dynamic settings of one broker that carry the requests of `ringlog cluster erase` and `ringlog cluster give-up`.
-pub const ERASE_KEY: &str = "storage.erase.request";
-pub const GIVE_UP_KEY: &str = "storage.give.up.tokens";
-
 /// The dynamic setting of all brokers that raises `limits::METADATA_ENTRIES_DEFAULT`. Apache Kafka has no such limit.
 pub const METADATA_ENTRIES_KEY: &str = "metadata.max.entries";
 

@@ -10,9 +10,7 @@ use super::layers::ValueSource;
 use super::remote::RemoteSettings;
 use super::topic::TOPIC_KEYS;
 use ringlog_base::SortedMap;
-use ringlog_base::shared_names::{
-    CORDON_KEY, DIR_MOVE_RATE_KEY, ERASE_KEY, GIVE_UP_KEY, MAINTENANCE_KEY, METADATA_ENTRIES_KEY,
-};
+use ringlog_base::shared_names::{CORDON_KEY, DIR_MOVE_RATE_KEY, MAINTENANCE_KEY, METADATA_ENTRIES_KEY};
 
 /// Settings that can change at runtime. Most are topic defaults, whose changes apply to existing topics at once.
 pub const DYNAMIC_KEYS: &[&str] = &[
@@ -71,25 +69,13 @@ pub(super) fn runtime_settings() -> impl Iterator<Item = ConfigKey> {
         default: "",
         doc: "Limit for replication, in bytes per second.",
     };
-    let erase = ConfigKey {
-        name: ERASE_KEY,
-        kind: ConfigType::Int { min: 1, max: i64::MAX },
-        default: "",
-        doc: "Each new number makes the broker erase its deleted records at once. `ringlog cluster erase` sets it.",
-    };
-    let give_up = ConfigKey {
-        name: GIVE_UP_KEY,
-        kind: ConfigType::Text,
-        default: "",
-        doc: "Identifies the missing files whose records are given up. `ringlog cluster give-up` sets it.",
-    };
     let cordon = ConfigKey {
         name: CORDON_KEY,
         kind: ConfigType::Text,
         default: "",
         doc: "The entries of log.dirs that get no new replicas, separated by commas, or * for all.",
     };
-    THROTTLE_KEYS.iter().map(rate).chain([erase, give_up, cordon]).chain([ConfigKey {
+    THROTTLE_KEYS.iter().map(rate).chain([cordon]).chain([ConfigKey {
         name: METADATA_ENTRIES_KEY,
         kind: ConfigType::Int { min: 1, max: 200_000 },
         default: "",
@@ -316,7 +302,7 @@ pub fn find_static_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str
 pub fn check_level<'a>(mut names: impl Iterator<Item = &'a str>, is_one_broker: bool) -> Result<(), String> {
     let misplaced = |name: &&str| match is_one_broker {
         true => CLUSTER_KEYS.contains(name),
-        false => [MAINTENANCE_KEY, ERASE_KEY, GIVE_UP_KEY, CORDON_KEY].contains(name),
+        false => [MAINTENANCE_KEY, CORDON_KEY].contains(name),
     };
     match names.find(misplaced) {
         None => Ok(()),

@@ -102,6 +102,7 @@ pub mod api {
     pub const DESCRIBE_MIRRORS: SupportedApi = supported(21_001, "DescribeMirrors", 0, 0);
     pub const DESCRIBE_TOPIC_STORAGE: SupportedApi = supported(21_002, "DescribeTopicStorage", 0, 0);
     pub const READ_AUDIT_LOG: SupportedApi = supported(21_003, "ReadAuditLog", 0, 0);
+    pub const ALTER_STORAGE: SupportedApi = supported(21_004, "AlterStorage", 0, 0);
 }
 
 impl SupportedApi {

@@ -7,10 +7,11 @@ use ringlog_wire::generated::describe_log_dirs_request::DescribableLogDirTopic;
 use ringlog_wire::generated::describe_log_dirs_response::DescribeLogDirsResult;
 use ringlog_wire::generated::update_features_request::FeatureUpdateKey;
 use ringlog_wire::generated::{
-    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, ApiVersionsRequest, ApiVersionsResponse,
-    DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    FindCoordinatorRequest, FindCoordinatorResponse, ReadAuditLogRequest, ReadAuditLogResponse,
-    UnregisterBrokerRequest, UnregisterBrokerResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, AlterStorageRequest, AlterStorageResponse,
+    ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
+    DescribeLogDirsRequest, DescribeLogDirsResponse, FindCoordinatorRequest, FindCoordinatorResponse,
+    ReadAuditLogRequest, ReadAuditLogResponse, UnregisterBrokerRequest, UnregisterBrokerResponse,
+    UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 
 /// The cluster's ID, its brokers, and the operations that the user may perform on the cluster. Fenced brokers need
@@ -114,6 +115,28 @@ pub fn read_audit_log(broker: i32, cursor: &str, since_ms: i64) -> Operation<(by
         |it: ReadAuditLogResponse, reply| {
             reply.check("its audit log", it.error_code, it.error_message.as_ref())?;
             Ok((it.lines, it.next.map(|next| next.to_string())))
+        },
+    )
+}
+
+/// Has a broker erase its deleted records, if the number is new. `None` withdraws the request.
+pub fn erase(broker: i32, request: Option<u64>) -> Operation<()> {
+    alter_storage(broker, false, request.as_slice())
+}
+
+/// Gives up the losses that a broker has reported with these tokens.
+pub fn give_up(broker: i32, tokens: &[u64]) -> Operation<()> {
+    alter_storage(broker, true, tokens)
+}
+
+fn alter_storage(broker: i32, gives_up: bool, ids: &[u64]) -> Operation<()> {
+    let request = AlterStorageRequest { gives_up, ids: ids.iter().map(|it| it.cast_signed()).collect() };
+    Operation::new(
+        api::ALTER_STORAGE,
+        Recipient::Broker(broker),
+        request,
+        |it: AlterStorageResponse, reply| {
+            reply.check("its storage", it.error_code, it.error_message.as_ref())
         },
     )
 }

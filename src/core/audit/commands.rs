@@ -38,6 +38,7 @@ fn ids(ids: &[NodeId]) -> Vec<i32> {
     ids.iter().map(|id| id.0).collect()
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn of_small_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
     let one = |action, name: &str, details| vec![Entry::change(action, name, details)];
     match command {
@@ -95,6 +96,12 @@ fn of_small_command(state: &ClusterState, command: &Command) -> Vec<Entry> {
         Command::ElectLeaders { partitions, unclean } => {
             let names = partitions.iter().flatten().map(|(topic, index)| format!("{topic}-{}", index.0));
             one("elect-leaders", "", json!({ "unclean": unclean, "partitions": Vec::from_iter(names) }))
+        }
+        Command::Erase { broker, request } => {
+            one("erase", &broker.to_string(), json!({ "request": request }))
+        }
+        Command::GiveUp { broker, tokens } => {
+            one("give-up", &broker.to_string(), json!({ "tokens": tokens }))
         }
         Command::UnregisterBroker { id } => one("unregister-broker", &id.to_string(), Value::Null),
         Command::AddVoter { id, peer, .. } => {

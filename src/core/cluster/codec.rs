@@ -91,6 +91,7 @@ enums! {
         90 ReplicasMax { id, count },
         91 Author { subject, author, amount },
         92 DeclaredUsers { id, users },
+        100 StorageRequests { id, requests },
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -143,6 +144,8 @@ enums! {
         90 LimitReplicas { broker, count },
         91 ForUser { author, command: Single },
         92 DeclareUsers { broker, users },
+        100 Erase { broker, request },
+        101 GiveUp { broker, tokens },
         80 Mirror(command),
         81 Tier(command),
     }
@@ -234,6 +237,7 @@ structs! {
         epoch, incarnation, endpoints: OneListener, peer, rack: Nullable, shards, fenced, shutting_down, resumed_epoch
     }
     VoterEntry { id, peer, is_voter }
+    StorageRequests { erase, give_up }
 
     Registration { id, incarnation, endpoints, peer, rack: Nullable, shards, last_run }
     Registration as OneListener { id, incarnation, endpoints: OneListener, peer, rack: Nullable, shards, last_run }

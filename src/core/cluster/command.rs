@@ -229,6 +229,16 @@ pub enum Command {
         author: crate::Author,
         command: Box<Command>,
     },
+    /// Replace `StorageRequests::erase`. This and the next command must pass through `ClusterState::storage_command`.
+    Erase {
+        broker: NodeId,
+        request: Option<u64>,
+    },
+    /// Replace `StorageRequests::give_up`.
+    GiveUp {
+        broker: NodeId,
+        tokens: Vec<u64>,
+    },
     /// Transfer partitions from `leader` to followers that have longer logs.
     YieldLeadership {
         leader: NodeId,

@@ -29,6 +29,7 @@ mod samples;
 mod sessions;
 mod slack;
 mod state;
+mod storage_requests;
 mod tier;
 mod topics;
 mod version;
@@ -61,6 +62,7 @@ pub use ringlog_base::is_internal_topic;
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions, StuckFetch, Symptoms};
 pub use slack::Slack;
 pub use state::{ClusterState, DeclaredUsers};
+pub use storage_requests::StorageRequests;
 pub use tier::{
     Claim, Location, ObjectId, Summary, Tier, TierChange, TierCommand, TierHead, TierStatus, sets_compaction,
 };

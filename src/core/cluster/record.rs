@@ -56,6 +56,8 @@ pub enum MetadataRecord {
     BrokerConfigs { configs: SortedMap<String, String> },
     /// Replaces the dynamic settings of one broker.
     NodeConfigs { id: NodeId, configs: SortedMap<String, String> },
+    /// Replaces `ClusterState::storage_requests` of a broker.
+    StorageRequests { id: NodeId, requests: crate::StorageRequests },
     /// Replaces all settings of a consumer group.
     GroupConfigs {
         group: Str,
@@ -128,6 +130,7 @@ impl MetadataRecord {
             | MetadataRecord::DeclaredUsers { .. }
             | MetadataRecord::BrokerConfigs { .. }
             | MetadataRecord::NodeConfigs { .. }
+            | MetadataRecord::StorageRequests { .. }
             | MetadataRecord::GroupConfigs { .. }
             | MetadataRecord::UserCredential { .. }
             | MetadataRecord::RemoveUserCredential { .. }

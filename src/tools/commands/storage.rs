@@ -1,5 +1,5 @@
-//! `ringlog cluster erase` and `give-up`. Each puts a request into the settings of a broker, follows the broker's reports,
-//! and then removes the request.
+//! `ringlog cluster erase` and `give-up`. Each sends a request to a broker, follows the broker's reports, and then
+//! withdraws the request.
 
 use super::activity::AdminFlags;
 use super::advice::explain;
@@ -7,10 +7,9 @@ use super::confirm::{ConfirmFlags, counted};
 use super::doctor;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
-use super::settings::{Assignment, Changes, Resource};
 use clap::Args;
+use ringlog_admin::cluster;
 use ringlog_base::SortedMap;
-use ringlog_base::shared_names::{ERASE_KEY, GIVE_UP_KEY};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{StorageWork, names};
 use ringlog_io::Runtime as _;
@@ -89,16 +88,6 @@ async fn follow(
     }
 }
 
-/// Sets a request, or removes it.
-async fn set(session: &mut Session, id: i32, name: &str, value: Option<String>) -> Result<(), ClientError> {
-    let (mut changes, name) = (Changes::default(), name.to_owned());
-    match value {
-        Some(value) => changes.set.push(Assignment { name, value }),
-        None => changes.reset.push(name),
-    }
-    session.change_settings(&Resource::Broker(Some(id)), &changes).await
-}
-
 fn silent(id: i32) -> String {
     format!("broker {id} doesn't run, or is starting")
 }
@@ -115,7 +104,7 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
     for id in ids {
         if !all.get(&id).is_some_and(|it| it.is_complete) {
             problems.push(silent(id));
-        } else if let Err(error) = set(session, id, ERASE_KEY, Some(request.to_string())).await {
+        } else if let Err(error) = session.run(cluster::erase(id, Some(request))).await {
             problems.push(format!("broker {id}: {}", explain(&error)));
         } else {
             asked.insert(id, StorageWork::default());
@@ -136,7 +125,7 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
         }
         // The other command has finished between two looks, and has removed the request.
         for (id, work) in asked.iter_mut().filter(|(_, it)| is_withdrawn(it)) {
-            set(session, *id, ERASE_KEY, Some(request.to_string())).await?;
+            session.run(cluster::erase(*id, Some(request))).await?;
             *work = StorageWork::default();
         }
     }
@@ -145,9 +134,10 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
         let left = if work.is_complete { bytes_left(&work) } else { Cell::Missing };
         table.row([id.into(), (is_done(&work) && work.kept.is_empty()).into(), left]);
         if !is_done(&work) {
-            let why = match work.files.is_empty() {
-                true => "`ringlog doctor` may say why".to_owned(),
-                false => format!("it waits for {}", names(&work.files)),
+            let why = if work.files.is_empty() {
+                "`ringlog doctor` may say why".to_owned()
+            } else {
+                format!("it waits for {}", names(&work.files))
             };
             problems.push(format!("broker {id} makes no progress, and keeps trying; {why}"));
             continue;
@@ -155,7 +145,7 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
         if !work.kept.is_empty() {
             problems.push(format!("broker {id} may still have deleted records in {}", names(&work.kept)));
         }
-        problems.extend(set(session, id, ERASE_KEY, None).await.err().map(|error| explain(&error)));
+        problems.extend(session.run(cluster::erase(id, None)).await.err().map(|error| explain(&error)));
     }
     Ok(Report { problems, ..Report::default() }.table(table))
 }
@@ -173,12 +163,11 @@ pub(crate) async fn give_up(session: &mut Session, command: &GiveUp) -> Result<R
     if let Some(preview) = command.confirm.review(session, &format!("broker {id}"), &losses(&shown)).await? {
         return Ok(preview);
     }
-    let tokens: Vec<String> = shown.tokens.iter().map(u64::to_string).collect();
-    set(session, id, GIVE_UP_KEY, Some(tokens.join(","))).await?;
+    session.run(cluster::give_up(id, &shown.tokens)).await?;
     let is_done =
         |it: &StorageWork| !it.is_repairing && !it.tokens.iter().any(|token| shown.tokens.contains(token));
     follow(session, &command.admin, &mut brokers, &is_done, describe).await;
-    set(session, id, GIVE_UP_KEY, None).await?;
+    session.run(cluster::give_up(id, &[])).await?;
     let (now, report) = (&brokers[&id], Report::default().fact("broker", id));
     let problem = match (now.tokens.is_empty(), now.is_repairing) {
         (true, false) => return Ok(report.fact("given up", &shown.files[..])),

@@ -1,9 +1,6 @@
 //! Passes an operator's requests on to the storage engine, and reports what the commands wait for.
-//!
-//! The requests are dynamic settings of one broker. So they are authorized like other changes of the cluster, outlast a
-//! restart, and reach a shard after all earlier deletions of topics.
 
-use ringlog_base::shared_names::{DIR_MOVE_RATE_KEY, ERASE_KEY, GIVE_UP_KEY};
+use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
 use ringlog_metrics::condition::Condition;
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_context::node::NodeContext;
@@ -14,11 +11,11 @@ use ringlog_storage::{EraseProgress, MissingFiles};
 pub(super) fn apply(replicas: &Replicas) {
     let (view, storage) = (replicas.node().view().read(), replicas.storage());
     let settings = view.node_configs(replicas.node().id());
-    storage.erase(settings.get(ERASE_KEY).and_then(|text| text.parse().ok()));
+    let requests = view.storage_requests(replicas.node().id());
+    storage.erase(requests.erase);
     let rate = settings.get(DIR_MOVE_RATE_KEY).or_else(|| view.broker_configs().get(DIR_MOVE_RATE_KEY));
     storage.set_move_rate(rate.and_then(|text| text.parse().ok()));
-    let tokens = settings.get(GIVE_UP_KEY).into_iter().flat_map(|text| text.split(','));
-    tokens.filter_map(|text| text.parse().ok()).for_each(|token| storage.give_up(token));
+    requests.give_up.into_iter().for_each(|token| storage.give_up(token));
 }
 
 pub(super) fn conditions(replicas: &Replicas) -> Vec<Condition> {

@@ -29,6 +29,8 @@ pub mod alter_replica_log_dirs_request;
 pub mod alter_replica_log_dirs_response;
 pub mod alter_share_group_offsets_request;
 pub mod alter_share_group_offsets_response;
+pub mod alter_storage_request;
+pub mod alter_storage_response;
 pub mod alter_user_scram_credentials_request;
 pub mod alter_user_scram_credentials_response;
 pub mod api_versions_request;
@@ -202,6 +204,8 @@ pub use alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
 pub use alter_replica_log_dirs_response::AlterReplicaLogDirsResponse;
 pub use alter_share_group_offsets_request::AlterShareGroupOffsetsRequest;
 pub use alter_share_group_offsets_response::AlterShareGroupOffsetsResponse;
+pub use alter_storage_request::AlterStorageRequest;
+pub use alter_storage_response::AlterStorageResponse;
 pub use alter_user_scram_credentials_request::AlterUserScramCredentialsRequest;
 pub use alter_user_scram_credentials_response::AlterUserScramCredentialsResponse;
 pub use api_versions_request::ApiVersionsRequest;
@@ -442,6 +446,7 @@ pub const SCHEMAS: &[Schema] = &[
     Schema { key: 21001, name: "DescribeMirrors", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21002, name: "DescribeTopicStorage", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21003, name: "ReadAuditLog", min: 0, max: 0, flexible_from: 0 },
+    Schema { key: 21004, name: "AlterStorage", min: 0, max: 0, flexible_from: 0 },
 ];
 
 /// Something to do with a message type that is chosen by its key.
@@ -527,6 +532,7 @@ pub fn with_request<R: Run>(key: i16, run: R) -> Option<R::Out> {
         21001 => run.run::<describe_mirrors_request::DescribeMirrorsRequest>(),
         21002 => run.run::<describe_topic_storage_request::DescribeTopicStorageRequest>(),
         21003 => run.run::<read_audit_log_request::ReadAuditLogRequest>(),
+        21004 => run.run::<alter_storage_request::AlterStorageRequest>(),
         _ => return None,
     })
 }
@@ -608,6 +614,7 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
         21001 => run.run::<describe_mirrors_response::DescribeMirrorsResponse>(),
         21002 => run.run::<describe_topic_storage_response::DescribeTopicStorageResponse>(),
         21003 => run.run::<read_audit_log_response::ReadAuditLogResponse>(),
+        21004 => run.run::<alter_storage_response::AlterStorageResponse>(),
         _ => return None,
     })
 }

@@ -20,7 +20,9 @@ use super::{Api, Context, Plan};
 use ringlog_audit::{Entry, json};
 use ringlog_base::shared_names::CORDON_KEY;
 use ringlog_base::{ErrorCode, SortedSet};
-use ringlog_cluster::{Command, CommandError, ConfigEdit, ConfigTarget, apply_edit};
+use ringlog_cluster::{
+    Command, CommandError, ConfigEdit, ConfigTarget, INTERNAL_KEYS, StorageRequests, apply_edit,
+};
 use ringlog_conf::loggers::{LogLevel, ROOT_LOGGER, is_logger};
 use ringlog_conf::topic::list_default;
 use ringlog_security::acl::AclOperation;
@@ -95,7 +97,7 @@ fn changed(
     }
     let target = resolve_target(context, resource.resource_type, &resource.resource_name)?;
     let mut after = context.cluster.configs_of(&target).cloned().unwrap_or_default();
-    after.retain(|name, _| !ringlog_cluster::INTERNAL_KEYS.contains(&name.as_str()));
+    after.retain(|name, _| !INTERNAL_KEYS.iter().chain(&StorageRequests::KEYS).any(|key| key == name));
     let mut edits = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
         let change = change(context, &target, config)?;

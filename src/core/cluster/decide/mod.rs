@@ -107,12 +107,19 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
             done(vec![MetadataRecord::ReplicasMax { id: broker, count }])
         }
         Command::DeclareUsers { broker, users } => done(users::declare(state, broker, users)),
+        Command::Erase { broker, request } => {
+            done(vec![state.storage_record(broker, |it| it.erase = request)])
+        }
+        Command::GiveUp { broker, tokens } => {
+            done(vec![state.storage_record(broker, |it| it.give_up = tokens)])
+        }
         Command::ForUser { author, command } => shares::decide_for(state, &author, *command),
         Command::SetConfigs { target, configs } => {
             configure(state, target, |now| replace_settings(now, configs))
         }
         Command::EditConfigs { target, edits } => {
-            let release = shares::release_letters(state, &target, &edits);
+            let release = shares::release_letters(state, &target, &edits)
+                .or_else(|| state.cancel_erasure(&target, &edits));
             let edit = |now: &mut _| edits.iter().for_each(|(name, change)| apply_edit(now, name, change));
             configure(state, target, edit)
                 .map(|(records, outcome)| (records.into_iter().chain(release).collect(), outcome))

@@ -70,6 +70,9 @@ impl ClusterState {
             MetadataRecord::NodeConfigs { id, configs } => {
                 self.node_configs.insert(*id, configs.clone());
             }
+            MetadataRecord::StorageRequests { id, requests } => {
+                drop(self.storage_requests.insert(*id, requests.clone()))
+            }
             MetadataRecord::GroupConfigs { group, configs } => self.set_group_configs(group, configs),
             MetadataRecord::ClientQuotas(change) => self.quotas.apply(change),
             MetadataRecord::RemoveTopic { topic } => self.remove_topic(*topic),

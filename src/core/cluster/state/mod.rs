@@ -48,6 +48,7 @@ pub struct ClusterState {
     pub(super) collisions: SortedMap<String, Str>,
     pub(super) broker_configs: SortedMap<String, String>,
     pub(super) node_configs: SortedMap<NodeId, SortedMap<String, String>>,
+    pub(super) storage_requests: SortedMap<NodeId, crate::StorageRequests>,
     /// Settings of consumer groups; groups without settings are absent.
     group_configs: SortedMap<Str, SortedMap<String, String>>,
     acls: AclIndex,

@@ -37,6 +37,9 @@ impl ClusterState {
         for (id, configs) in &self.node_configs {
             records.push(MetadataRecord::NodeConfigs { id: *id, configs: configs.clone() });
         }
+        for (&id, requests) in &self.storage_requests {
+            records.push(MetadataRecord::StorageRequests { id, requests: requests.clone() });
+        }
         for (group, configs) in &self.group_configs {
             records.push(MetadataRecord::GroupConfigs { group: group.clone(), configs: configs.clone() });
         }

@@ -396,6 +396,9 @@ const ADMIN: &[Row] = &[
     (21_003, CLUSTER, |client| {
         client.ask::<ReadAuditLogResponse>(&ReadAuditLogRequest::default()).error_code
     }),
+    (21_004, CLUSTER, |client| {
+        client.ask::<AlterStorageResponse>(&AlterStorageRequest::default()).error_code
+    }),
 ];
 
 /// A broker with the topic `t`, the group `g` and the transactional ID `x`.
