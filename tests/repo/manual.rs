@@ -14,6 +14,34 @@ fn the_readme_has_at_most_800_words() {
     assert!(words <= 800, "README.md has {words} words");
 }
 
+/// The words of a page, without what a program has written: the whole page if its first lines say so, or marked parts.
+fn hand_kept_words(page: &str) -> usize {
+    if page.lines().take(3).any(|line| line.starts_with("<!--") && line.to_lowercase().contains("generated"))
+    {
+        return 0;
+    }
+    regex(r"<!--.*from here -->(?s:.*?)<!-- to here -->").split(page).map(words).sum()
+}
+
+#[test]
+fn the_manual_has_at_most_75_000_hand_kept_words() {
+    let is_manual = |path: &str| {
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].contains(&path)
+            || path.starts_with("docs/") && path.ends_with(".md")
+    };
+    let pages = tree::files().iter().filter(|file| is_manual(&file.path));
+    let counts: BTreeMap<_, _> = pages.map(|page| (&page.path, hand_kept_words(&page.text))).collect();
+    let total: usize = counts.values().sum();
+    assert!(total <= 75_000, "the manual has {total} words: {counts:#?}");
+}
+
+#[test]
+fn generated_words_are_not_counted() {
+    assert_eq!(hand_kept_words("<!-- Generated from x. -->\n# One two"), 0);
+    let part = "<!-- x writes from here -->\nthree four\n<!-- to here -->";
+    assert_eq!(hand_kept_words(&format!("one\n{part}\ntwo\n{part}")), 2);
+}
+
 /// The lines of a page that aren't in a block of code.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
     let mut is_code = false;
