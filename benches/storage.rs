@@ -12,10 +12,11 @@ use ringlog_io::Runtime;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::Append;
+use ringlog_metrics::dirs::{Absence, LogDirs};
 use ringlog_rt::{RtConf, RtMesh, RtWorld};
 use ringlog_storage::{
-    Demand, Fetching, LogConf, LogContents, LogOpening, LogOwner, LogStorage, OpenRequest, RepairError,
-    RepairSource, Reserve, SharedDisk, StorageConf, StorageEvent, StorageSetup, Wanted,
+    DataDir, Demand, Fetching, LogConf, LogContents, LogOpening, LogOwner, OpenRequest, ReadRange,
+    RepairError, RepairSource, Reserve, ShardStorage, SharedDisk, StorageConf, StorageEvent, Wanted,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::{Cell, Ref, RefCell};
@@ -108,13 +109,22 @@ async fn start(
     owner: &Rc<Owner>,
     keys: &[TopicPartition],
     was_clean: bool,
-) -> LogStorage {
-    let conf = StorageConf { was_clean, ..StorageConf::standalone(dir.join("log")) };
+) -> ShardStorage {
+    let conf = StorageConf::standalone("log".into());
     let reserve = Reserve::new(world.shared(), world.files().clone(), dir, conf.journal_bytes);
-    let (metrics, disk) = (Arc::default(), SharedDisk::for_node(1, 1).remove(0));
-    let storage = LogStorage::new(StorageSetup { world: world.shared(), conf, metrics, reserve, disk });
-    let weak = Rc::downgrade(owner);
-    storage.start(weak, owner.clone());
+    let (all, disk) =
+        (LogDirs::new(&[dir.display().to_string()], 1, Absence::None), SharedDisk::for_node(1, 1).remove(0));
+    let dir = DataDir {
+        index: 0,
+        all,
+        files: world.files().clone(),
+        path: dir.to_owned(),
+        reserve,
+        disk,
+        was_clean,
+    };
+    let storage = ShardStorage::new(&world.shared(), &conf, &Arc::default(), &[dir]);
+    storage.start(&(Rc::downgrade(owner) as _), &(owner.clone() as _));
     storage.note_replayed(storage.replay_journals().await.expect("the journal can be replayed").remove(0));
     let opening = if was_clean { LogOpening::Recover } else { LogOpening::Create };
     for &key in keys {
@@ -128,7 +138,7 @@ async fn start(
             is_only_copy: true,
             is_relied_on: true,
         };
-        storage.open(request).await.expect("the log can be opened");
+        storage.catalog().open(request).await.expect("the log can be opened");
     }
     storage
 }
@@ -137,7 +147,8 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
     let key = |index| TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) };
     let (keys, owner): (Vec<_>, _) = ((0..logs).map(key).collect(), Rc::new(Owner::default()));
     let storage = start(&world, &dir, &owner, &keys, false).await;
-    storage.end_recovery();
+    storage.catalog().end_recovery();
+    let writer = storage.writer();
     // Wait until the engine has prepared the journal's first file.
     world.sleep(Duration::from_secs(1)).await;
     let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&vec![7; bytes])).build();
@@ -147,11 +158,11 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
         let round_began = world.mono();
         for &key in &keys {
             let how = Append { base_offset: end, leader_epoch: LeaderEpoch(0), timestamps: None };
-            storage.appender(key).expect("the log is open").append(&batch, &meta, how, 1);
+            writer.append(key, &batch, &meta, how, 1);
         }
         owner.waiting.set(keys.len());
-        storage.commit();
-        storage.wait_for_commits(|| owner.waiting.get() == 0).await;
+        writer.commit();
+        writer.commits().until(|| owner.waiting.get() == 0).await;
         times.push(world.mono() - round_began);
         end += 1;
     }
@@ -164,7 +175,9 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
     for &key in &keys {
         let mut from = 0;
         while from < end {
-            let plan = storage.reader(key).expect("the log is open").plan_read(from, end, READ_BYTES, true);
+            let plan = storage
+                .reader()
+                .plan_read(key, ReadRange { from, upto: end, max_bytes: READ_BYTES, first_whole: true });
             let read: usize =
                 plan.run().await.expect("the log can be read").iter().map(|piece| piece.len()).sum();
             from += Offset::try_from(read / batch.len()).expect("a small number");

@@ -6,16 +6,16 @@ use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_log::checkpoint::{Checkpoint, SegmentInfo, StoredSegment};
 use ringlog_log::journal::{
-    ChainHead, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, FileIndex, FoundEntry, Generation,
-    JournalHead, JournalName, Manifest, Part, Piece, Survey, index_chunk,
+    ChainHead, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, FileIndex, FoundEntry, Fragment,
+    Generation, JournalHead, JournalName, Manifest, Part, Survey, index_chunk,
 };
-use ringlog_log::layout::{Extent, Layout, PAGE_BYTES, Page, PageId};
+use ringlog_log::layout::{Layout, Location, PAGE_BYTES, Page, PageId};
 use ringlog_log::plan::Erasures;
 use ringlog_log::segment::SegmentHeader;
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 
 const JOURNAL: u64 = 0xfeed;
-const CHAIN: ChainId = ChainId { run: 3, shard: 1, lane: 2 };
+const CHAIN: ChainId = ChainId { run: 3, shard: 1, stream: 2 };
 pub(super) const KEY: TopicPartition =
     TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(2) };
 const PAGE: PageId = PageId { partition: KEY, base_offset: 0, number: 0 };
@@ -92,7 +92,7 @@ fn decode_all(bytes: &Bytes) -> bool {
     head.is_some() || manifest.is_some() || erasures.is_some() || page.is_some() || !entries.is_empty()
 }
 
-/// Examines the entries of a chain, and takes the pieces of each log from them.
+/// Examines the entries of a chain, and takes the fragments of each log from them.
 fn replay(head: ChainHead, has_ended: bool, entries: &[FoundEntry]) {
     let mut logs = SortedMap::new();
     let mut survey = Survey::new(head, has_ended, &mut logs);
@@ -105,9 +105,11 @@ fn replay(head: ChainHead, has_ended: bool, entries: &[FoundEntry]) {
         for segments in [log.segments(|_| true), log.since(&checkpoint()), log.since(&Checkpoint::default())]
         {
             assert!(segments.is_sorted_by(|a, b| a.header.base_offset < b.header.base_offset));
-            for pieces in segments.iter().map(|segment| &segment.pieces) {
-                assert!(pieces.is_sorted_by_key(|piece| piece.position));
-                assert!(!pieces.is_empty() && pieces.iter().all(|piece| piece.extent.end() <= end));
+            for fragments in segments.iter().map(|segment| &segment.fragments) {
+                assert!(fragments.is_sorted_by_key(|fragment| fragment.position));
+                assert!(
+                    !fragments.is_empty() && fragments.iter().all(|fragment| fragment.location.end() <= end)
+                );
             }
         }
     }
@@ -126,7 +128,7 @@ pub(super) fn checkpoint() -> Checkpoint {
     let mut layout = Layout::new(0);
     for number in 0..2 {
         let (batch, position) = (batch(number.into()), layout.end());
-        layout.push(Extent { address: CHAIN.file(number).at(56), len: length(&batch), crc: 7 });
+        layout.push(Location { address: CHAIN.file(number).at(56), len: length(&batch), crc: 7 });
         layout.note_batch(&BatchMeta::read(&batch).expect("a batch of ours"), position);
     }
     let info = SegmentInfo { next_offset: 2, end: layout.end(), ..SegmentInfo::default() };
@@ -150,7 +152,7 @@ fn entries() -> (Vec<u8>, Vec<u8>) {
             position: (SEGMENT_HEADER_BYTES + usize::from(nth) * batch.len()) as u64,
             next: Some(base_offset + i64::from(nth) + 1),
         };
-        let piece = |part, begins_batch, ends_batch, bytes| Piece {
+        let fragment = |part, begins_batch, ends_batch, bytes| Fragment {
             part,
             begins_batch,
             ends_batch,
@@ -160,10 +162,10 @@ fn entries() -> (Vec<u8>, Vec<u8>) {
         let (head, rest) = batch.split_at(batch.len() - 3);
         let directory = Directory {
             parts: vec![part(0), part(10)],
-            pieces: vec![
-                piece(0, true, true, &batch),
-                piece(1, true, false, head),
-                piece(1, false, true, rest),
+            fragments: vec![
+                fragment(0, true, true, &batch),
+                fragment(1, true, false, head),
+                fragment(1, false, true, rest),
             ],
             follows: address,
             previous: vec![KEY],

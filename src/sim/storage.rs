@@ -1,4 +1,4 @@
-//! The storage engine on the simulated disk, without a broker. The tests use only `LogStorage` and its events.
+//! The storage engine on the simulated disk, without a broker. The tests use only `ShardStorage` and its events.
 //!
 //! | file | duty |
 //! |---|---|
@@ -32,7 +32,7 @@ mod read_errors;
 
 use super::disk::DiskFault;
 use futures_lite::future::or;
-use machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
+use machine::{CONF, MOMENT, Machine, TIMEOUT, key, keys};
 use ringlog_base::join_all;
 use ringlog_storage::{LogConf, LogOpening, LogState};
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -52,17 +52,17 @@ fn appends_to_a_full_disk_stall_and_become_durable_when_there_is_room() {
         assert_eq!(machine.take_trouble(), [""; 0], "the journal has allocated its file before");
         let durable = machine.look(key(0), |log| log.durable);
         machine.append(key(0), LARGE);
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert_eq!(machine.take_trouble(), ["stalled"]);
         assert_eq!(
             machine.look(key(0), |log| (log.durable, log.status.state())),
             (durable, LogState::Stalled)
         );
-        assert!(storage.blocked_logs().into_keys().eq([key(0)]));
+        assert!(storage.health().blocked_logs().into_keys().eq([key(0)]));
         machine.disk.leave_free(None);
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert_eq!(machine.take_trouble(), ["resumed"]);
-        assert!(machine.is_durable(key(0)) && !storage.lacks_room());
+        assert!(machine.is_durable(key(0)) && !storage.health().lacks_room());
         machine.cut_power_and_recover().await;
     });
 }
@@ -78,7 +78,7 @@ fn one_failed_write_or_flush_takes_all_logs_offline() {
             match operations {
                 0 | 1 => machine.append(key(0), SMALL),
                 // The idle disk is used for sorting.
-                _ => machine.exec.sleep(PATIENCE).await,
+                _ => machine.exec.sleep(TIMEOUT).await,
             }
             machine.exec.sleep(MOMENT).await;
             machine.append(key(1), SMALL);
@@ -102,15 +102,15 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
             machine.disk.inject_fault(0, DiskFault::Stalls);
             if is_sorting {
                 machine.begin_sorting();
-                machine.exec.sleep(PATIENCE).await;
+                machine.exec.sleep(TIMEOUT).await;
             }
             machine.append(key(0), SMALL);
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             assert_eq!(machine.take_trouble(), ["hangs"]);
             // This log has no I/O in progress, so closing it doesn't wait for the disk.
             machine.close_log(key(1)).await;
             let relieve = async {
-                machine.exec.sleep(PATIENCE).await;
+                machine.exec.sleep(TIMEOUT).await;
                 machine.disk.clear_fault();
                 std::future::pending().await
             };
@@ -121,7 +121,7 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
                     !is_sorting,
                     "only sorting writes to the log's directory"
                 );
-                storage.delete(key(0)).await;
+                storage.catalog().delete(key(0)).await;
                 machine.create(key(0)).await;
             };
             or(replace, relieve).await;
@@ -137,13 +137,10 @@ fn retention_moves_the_start_durably_and_a_clean_stop_keeps_the_rest() {
         let storage = machine.storage(key(0));
         (0..6).for_each(|_| machine.append(key(0), 30_000));
         machine.sort().await;
-        storage.configure(key(0), LogConf { retention_bytes: Some(60_000), ..CONF });
+        storage.catalog().configure(key(0), LogConf { retention_bytes: Some(60_000), ..CONF });
         machine.exec.sleep(MOMENT).await;
         let start = machine.look(key(0), |log| log.batches[4].0.base_offset);
-        assert_eq!(
-            (storage.reader(key(0)).unwrap().durable_start(), machine.files(".seg").len()),
-            (start, 2)
-        );
+        assert_eq!((storage.reader().marks(key(0)).durable_start, machine.files(".seg").len()), (start, 2));
         machine.append(key(0), SMALL);
         machine.stop().await;
         machine.start_without_sorting().await;
@@ -160,10 +157,10 @@ fn only_a_tiered_log_deletes_records_from_the_future() {
             0,
             BatchBuilder::new(Codec::None, time_ms).record(time_ms, None, Some(b"x")),
         );
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         for (is_tiered, ms, start) in [(false, 1_000, 0), (true, 60_000, 0), (true, 1_000, 1)] {
-            storage.configure(key(0), LogConf { retention_ms: Some(ms), is_tiered, ..CONF });
-            storage.request_retention(key(0));
+            storage.catalog().configure(key(0), LogConf { retention_ms: Some(ms), is_tiered, ..CONF });
+            storage.writer().request_retention(key(0));
             machine.exec.sleep(MOMENT).await;
             assert_eq!(machine.look(key(0), |log| log.start), start);
         }
@@ -175,13 +172,15 @@ fn old_records_that_are_copied_at_once_expire_by_their_own_times() {
     Machine::run(1, async |machine| {
         machine.start().await;
         let (storage, now_ms) = (machine.storage(key(0)), machine.wall_ms());
-        storage.configure(key(0), LogConf { segment_ms: 1_500, retention_ms: Some(20_000), ..CONF });
+        storage
+            .catalog()
+            .configure(key(0), LogConf { segment_ms: 1_500, retention_ms: Some(20_000), ..CONF });
         for time_ms in (0..20).map(|offset| now_ms - 19_000 + offset * 1_000) {
             let batch = BatchBuilder::new(Codec::None, time_ms).record(time_ms, None, Some(b"x"));
             machine.append_batch(key(0), 0, batch);
         }
         machine.exec.sleep(Duration::from_millis(10_500)).await;
-        storage.request_retention(key(0));
+        storage.writer().request_retention(key(0));
         machine.exec.sleep(MOMENT).await;
         assert_eq!(machine.look(key(0), |log| log.start), 10);
     });

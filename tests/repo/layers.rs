@@ -143,3 +143,16 @@ fn the_commands_and_the_console_each_have_one_consumer() {
         assert_none(outside);
     }
 }
+
+#[test]
+fn each_layer_of_storage_uses_only_those_below_it() {
+    let layers = ["files", "journal", "log", "state", "tasks", "facade"];
+    for (nth, layer) in layers.iter().enumerate().take(layers.len() - 1) {
+        let upwards =
+            regex(&format!(r"\b(crate|super::super)::(({})\b|[A-Z{{])", layers[nth + 1..].join("|")));
+        let folder = format!("src/broker/storage/{layer}/");
+        let files: Vec<_> = tree::files().iter().filter(|file| file.path.starts_with(&folder)).collect();
+        assert!(!files.is_empty(), "{folder} is gone");
+        assert_none(files.into_iter().flat_map(|file| matches(file, &upwards)));
+    }
+}

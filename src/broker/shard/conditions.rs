@@ -75,7 +75,7 @@ impl Shard {
             found.push(Condition::Setting { name: "coordinator.voters".into(), value: voters.join(",") });
             found.extend(dir_conditions(&node.info().log_dirs, &|dir| view.is_cordoned(node.id(), dir)));
         }
-        if parts.partitions.storage().lacks_room() {
+        if parts.partitions.storage().health().lacks_room() {
             found.push(Condition::NoRoom { partitions: metrics.partitions_refusing_appends.get() });
         }
         let damage =

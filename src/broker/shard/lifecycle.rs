@@ -67,15 +67,8 @@ impl Shard {
             let (watch, files) = StartWatch::begin(&world, &node.log_dirs, index, files);
             start_watches.extend(watch);
             let reserve = Reserve::new(world.clone(), files.clone(), &path, conf.journal_bytes);
-            DataDir {
-                index,
-                all: node.log_dirs.clone(),
-                files,
-                path,
-                reserve,
-                disk,
-                was_clean: clean_epoch.is_some() && !is_new,
-            }
+            let was_clean = clean_epoch.is_some() && !is_new;
+            DataDir { index, all: node.log_dirs.clone(), files, path, reserve, disk, was_clean }
         };
         let dirs: Rc<[DataDir]> = setup.dirs.into_iter().enumerate().map(open).collect();
         let (shard_id, shards, metrics) = (setup.mesh.shard_id(), setup.mesh.shards(), tables.shard);
@@ -95,15 +88,17 @@ impl Shard {
         };
         let node = NodeContext::new(shared, view);
         let (mesh, profile) = (Rc::new(BufferedMesh::new(setup.mesh)), Rc::<OwnProfile>::default());
-        let replicas = Replicas::new(node.clone(), new_storage(&node, &dirs));
+        let storage = new_storage(&node, &dirs);
+        let replicas = Replicas::new(node.clone(), storage.reader(), storage.writer());
         let tiering = Tiering::new(&replicas, setup.objects);
-        let partitions = Partitions::new(replicas, tiering.clone(), &dirs, tables.node.clone());
-        let room = partitions.storage().append_room();
+        let partitions = Partitions::new(replicas, storage, tiering.clone(), &dirs, tables.node.clone());
+        let room = partitions.storage().backpressure();
         let requests = Requests::new(node.clone(), room, mesh.clone(), setup.token_verifiers, tables.stages);
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
         let shares = Shares::new(node.clone(), partitions.share_log());
         let (interbroker, replication) = (InterBroker::new(node.clone()), Replication::new(node.clone()));
-        let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.storage().append_room());
+        let mirrors =
+            Mirrors::new(node.clone(), partitions.mirror_log(), partitions.storage().backpressure());
         let metadata = Metadata::new(node.clone(), writer, dirs, profile.clone(), tables.node);
         let members = metadata.clone();
         let address_of = Rc::new(move |id| members.address_of(id));
@@ -282,7 +277,7 @@ impl Shard {
         reports::facts(self.0.partitions.replicas())
     }
 
-    /// See `LogStorage::log_visits`.
+    /// See `ShardStorage::log_visits`.
     #[must_use]
     pub fn log_visits(&self) -> u64 {
         self.0.partitions.storage().log_visits()

@@ -44,8 +44,8 @@ impl Shard {
     /// The usage of at most `most` topics on this shard, in order, beginning after the topic `after`.
     #[must_use]
     pub fn topic_use(&self, after: Option<TopicId>, most: usize) -> Vec<TopicUse> {
-        let replicas = self.0.partitions.replicas();
-        replicas.busy_topics().totals(after, most, &|id| replicas.storage().topic_bytes(id))
+        let partitions = &self.0.partitions;
+        partitions.replicas().busy_topics().totals(after, most, &|id| partitions.storage().topic_bytes(id))
     }
 
     /// At most `most` topics with recent traffic on this shard, in order, beginning after `after`.

@@ -1,45 +1,38 @@
-//! The storage engine: the logs of one shard on the disk (`docs/internals/design/journal.md`).
+//! The logs of one shard on the disk. `docs/internals/storage.md` is the primer.
 //!
-//! Its interface is `LogStorage`. The owner of the logs appends, reads, truncates and removes them, and learns by a
-//! `StorageEvent` what has become durable or has failed. The engine knows nothing of replicas, requests or other nodes.
+//! Storage knows nothing of replicas, requests or other nodes. It has six layers, and each uses only those below it.
 //!
-//! | module | duty |
+//! | layer | duty |
 //! |---|---|
-//! | `dirs` | `ShardStorage`: an engine for each log directory, which engine has which log, and moves between them |
-//! | `engine` | the interface, and the tasks that decide when each file is written |
-//! | `log` | one log: its state in memory, and the jobs that read and write its files |
-//! | `journal` | the journal in memory and in its files, and what a start finds of it |
-//! | `status` | the state of a log, and the record of who works on it |
-//! | `source` | the read-only view of a segment that all readers use |
-//! | `read_errors` | repeats failed reads, and tells a job which files it couldn't read |
-//! | `reserve` | space for the operations that free space |
+//! | `facade` | what the shard sees: the seams `LogReader` and `LogWriter`, the `Catalog` of logs and their `Health` |
+//! | `tasks` | the background tasks, with a table of what wakes each and what it excludes |
+//! | `state` | the owners of the state that tasks share |
+//! | `log` | one partition's log: its segments, and the jobs that read and write them |
+//! | `journal` | the write-ahead log that all partitions share |
+//! | `files` | errors, retried reads, the cache, and reserved space |
 
-mod cache_shares;
-mod dirs;
-mod engine;
-mod error;
+mod facade;
 mod files;
 mod journal;
 mod log;
-mod read_errors;
-mod reserve;
-mod source;
-mod status;
-mod turns;
+mod state;
+mod tasks;
 
-pub use dirs::{BlockFlush, DataDir, EveryDir, FoundLogs, FutureLog, GRACE, HANG_TIME, ShardStorage};
-pub use engine::{
-    AppendRoom, Appender, ClosingLogs, DAMAGED_EXTENSION, DamagedLog, Demand, EraseProgress, Fetching,
-    FlushTimes, LogContents, LogOpening, LogOwner, LogReader, LogStorage, MissingFiles, OpenError,
-    OpenRequest, OpenedLog, RepairSource, SharedDisk, StorageConf, StorageEvent, StorageMemory, StorageSetup,
-    Truncation,
+pub use facade::{
+    Backpressure, BlockFlush, Catalog, ClosingLogs, EveryDir, FoundLogs, FutureLog, GRACE, Health, LogMarks,
+    LogOpening, LogReader, LogWriter, OpenError, OpenRequest, OpenedLog, ShardStorage, StorageMemory,
+    TimestampLookup,
 };
-pub use error::StorageError;
-pub use files::read_whole;
+pub use files::{RESERVE_FILE, RESERVE_STEP_BYTES, RETRY_PAUSE, Reserve, StorageError, read_whole};
 pub use journal::Replayed;
 pub use log::{
-    Batches, LogConf, ReadOutcome, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset,
-    TimestampPlan, Wanted, batches_within, search_batch,
+    Claim, ColdRead, LogConf, LogContents, LogState, LogStatus, ReadOutcome, ReadPlan, ReadRange, ReadSource,
+    RepairError, Salvaged, Supplied, TimestampAndOffset, Wanted, search_batch,
 };
-pub use reserve::{RESERVE_FILE, RESERVE_STEP_BYTES, RETRY_PAUSE, Reserve};
-pub use status::{Claim, LogState, LogStatus};
+pub use ringlog_log::rope::{Batches, batches_within};
+pub use ringlog_metrics::FlushTimes;
+pub use state::{
+    DAMAGED_EXTENSION, DamagedLog, DataDir, Demand, EraseProgress, Fetching, LogOwner, MissingFiles,
+    RepairSource, SharedDisk, StorageConf, StorageEvent, Truncation,
+};
+pub use tasks::HANG_TIME;

@@ -124,4 +124,17 @@ impl dyn Runtime {
             .downcast()
             .expect("the work returns this type")
     }
+
+    /// Waits for an event, at most for `timeout`. Returns whether it happened.
+    pub async fn within(&self, timeout: Duration, event: impl Future<Output = ()>) -> bool {
+        let happened = async {
+            event.await;
+            true
+        };
+        let late = async {
+            self.sleep(timeout).await;
+            false
+        };
+        futures_lite::future::or(happened, late).await
+    }
 }

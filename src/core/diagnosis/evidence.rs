@@ -24,7 +24,7 @@ const ROUTINE: [&str; 5] =
     ["ringlog_cli", "ringlog_node::start", "ringlog_pages", "ringlog_rt::run", "ringlog_rt::drive"];
 
 /// Modules whose problems have typed conditions, which also tell when the problem is over. Their lines are only evidence.
-const TYPED: [&str; 23] = [
+const TYPED: [&str; 24] = [
     "ringlog_api::admin",
     "ringlog_node::watch",
     "ringlog_rt::net::listen",
@@ -43,11 +43,12 @@ const TYPED: [&str; 23] = [
     "ringlog_shard_replication",
     "ringlog_shard_shares::background",
     "ringlog_storage::journal::load",
+    "ringlog_storage::journal::search",
     "ringlog_storage::log",
-    "ringlog_storage::reserve",
-    "ringlog_storage::engine::disk",
-    "ringlog_storage::engine::shared",
-    "ringlog_storage::engine::repair",
+    "ringlog_storage::files::reserve",
+    "ringlog_storage::state::dir",
+    "ringlog_storage::state::repairs",
+    "ringlog_storage::tasks::repair",
 ];
 
 /// Modules that log a problem once, and log again when it is over. Their problem lasts until then.

@@ -277,8 +277,11 @@ fn no_files(facts: &Facts, id: i32, conditions: &[Condition], is_refusing: bool)
         );
         return Some(finding.at(if is_refusing { Level::Error } else { Level::Warning }));
     }
-    let why =
-        last_logged_error(facts, id, &["ringlog_shard_partitions::shortage", "ringlog_storage::reserve"]);
+    let why = last_logged_error(
+        facts,
+        id,
+        &["ringlog_shard_partitions::shortage", "ringlog_storage::files::reserve"],
+    );
     is_refusing.then(|| {
         Kind::NoFiles.error(
             format!(

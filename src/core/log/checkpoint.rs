@@ -9,7 +9,7 @@ use super::codec::{self, framed, put_field, put_partition, put_signed, put_varin
 use super::codec::{read_fields, read_signed, read_varint, unframed};
 use super::epochs::EpochCache;
 use super::journal::{Address, ChainId, Generation};
-use super::layout::{Span, StoredLayout, decode_entries, encode_entries};
+use super::layout::{Extent, StoredLayout, decode_entries, encode_entries};
 use super::producers::ProducerStates;
 use crate::segment::{SegmentName, split_superseded};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ const TAG_PARTITION: u32 = 11;
 
 /// The tags within a segment's field.
 const TAG_INFO: u32 = 0;
-const TAG_SPAN: u32 = 1;
+const TAG_EXTENT: u32 = 1;
 const TAG_PAGES: u32 = 2;
 const TAG_ENTRIES: u32 = 3;
 
@@ -91,9 +91,9 @@ pub struct Checkpoint {
     pub first_dirty: Offset,
     /// The high watermark when the checkpoint was written.
     pub high_watermark: Offset,
-    /// Only pieces of this generation continue the log.
+    /// Only fragments of this generation continue the log.
     pub generation: Generation,
-    /// For each chain of the log's shard, the address below which the checkpoint covers all pieces of the log.
+    /// For each chain of the log's shard, the address below which the checkpoint covers all fragments of the log.
     pub covered: Vec<Address>,
     /// The directory may still have the files of truncated batches, after the last segment's end.
     pub is_truncating: bool,
@@ -130,7 +130,7 @@ impl Checkpoint {
     }
 
     /// The names of the log's segments, in order, without those that retention, compaction or a truncation has left
-    /// behind. `files` are the names in the log's directory. `journaled` are the base offsets of the segments with pieces
+    /// behind. `files` are the names in the log's directory. `journaled` are the base offsets of the segments with fragments
     /// after this checkpoint, and the log was durable up to `durable`.
     #[must_use]
     pub fn segment_names(
@@ -163,7 +163,7 @@ impl Checkpoint {
         Some(&self.segments[index])
     }
 
-    /// Whether the log needs no entry of a chain below an address to know its pieces.
+    /// Whether the log needs no entry of a chain below an address to know its fragments.
     #[must_use]
     pub fn covers(&self, end: Address) -> bool {
         self.covered
@@ -252,9 +252,9 @@ impl StoredSegment {
             put_varint(bytes, info.end);
             bytes.push(info.has_offset_gaps.into());
         });
-        for Span { positions, addresses, pieces } in &layout.spans {
-            put_field(bytes, TAG_SPAN, |bytes| {
-                [positions.start, positions.end, *pieces].into_iter().for_each(|it| put_varint(bytes, it));
+        for Extent { positions, addresses, fragments } in &layout.extents {
+            put_field(bytes, TAG_EXTENT, |bytes| {
+                [positions.start, positions.end, *fragments].into_iter().for_each(|it| put_varint(bytes, it));
                 addresses.start.chain().encode(bytes);
                 [addresses.start, addresses.end].into_iter().for_each(|it| it.encode_in_chain(bytes));
             });
@@ -273,11 +273,11 @@ impl StoredSegment {
                     (info.largest_timestamp, info.created_ms) = (read_signed(r)?, read_signed(r)?);
                     (info.end, info.has_offset_gaps) = (codec::position(read_varint(r)?)?, r.bool()?);
                 }
-                TAG_SPAN => {
-                    let (positions, pieces) = (read_varint(r)?..read_varint(r)?, read_varint(r)?);
+                TAG_EXTENT => {
+                    let (positions, fragments) = (read_varint(r)?..read_varint(r)?, read_varint(r)?);
                     let chain = ChainId::decode(r)?;
                     let addresses = Address::decode_in_chain(r, chain)?..Address::decode_in_chain(r, chain)?;
-                    layout.spans.push(Span { positions, addresses, pieces });
+                    layout.extents.push(Extent { positions, addresses, fragments });
                 }
                 TAG_PAGES => (layout.pages, layout.paged_end) = (read_varint(r)?, read_varint(r)?),
                 TAG_ENTRIES => layout.entries = decode_entries(r)?,
@@ -285,9 +285,9 @@ impl StoredSegment {
             }
             Ok(())
         })?;
-        let spans = layout.spans.iter().flat_map(|span| [span.positions.start, span.positions.end]);
+        let extents = layout.extents.iter().flat_map(|extent| [extent.positions.start, extent.positions.end]);
         let is_in_order =
-            [SEGMENT_HEADER_BYTES as u64].into_iter().chain(spans).chain([info.end]).is_sorted();
+            [SEGMENT_HEADER_BYTES as u64].into_iter().chain(extents).chain([info.end]).is_sorted();
         let is_within = layout.entries.last().map_or(0, |last| last.end()).max(layout.paged_end) <= info.end;
         if is_in_order && is_within { Ok(StoredSegment { info, layout }) } else { Err(DecodeError::Value) }
     }
@@ -296,19 +296,19 @@ impl StoredSegment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::{Extent, IndexEntry};
+    use crate::layout::{IndexEntry, Location};
     use ringlog_base::{PartitionIndex, TopicId};
 
     const KEY: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(3) };
 
     fn checkpoint() -> Checkpoint {
-        let address = ChainId { run: 3, shard: 1, lane: 2 }.file(8).at(56);
-        let extent = Extent { address, len: 500, crc: 77 };
+        let address = ChainId { run: 3, shard: 1, stream: 2 }.file(8).at(56);
+        let location = Location { address, len: 500, crc: 77 };
         let layout = StoredLayout {
-            spans: vec![Span { positions: 4500..5000, addresses: address..extent.end(), pieces: 1 }],
+            extents: vec![Extent { positions: 4500..5000, addresses: address..location.end(), fragments: 1 }],
             pages: 2,
             paged_end: 4500,
-            entries: vec![IndexEntry { position: 4500, extent: Some(extent), ..IndexEntry::start(5) }],
+            entries: vec![IndexEntry { position: 4500, location: Some(location), ..IndexEntry::start(5) }],
         };
         let (largest_timestamp, has_offset_gaps) = (i64::MIN, true);
         let info = SegmentInfo {

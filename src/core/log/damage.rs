@@ -3,7 +3,7 @@
 //!
 //! There are two possible causes:
 //! - A power failure interrupted the write. Some sectors of the batch in the segment's file then still have their old
-//!   content, which is zeros. A piece of the journal that fails its own CRC reads as zeros too.
+//!   content, which is zeros. A fragment of the journal that fails its own CRC reads as zeros too.
 //! - The file is damaged. A checksum only detects damage, so the batch has to come from another replica.
 
 use super::scan::Scan;

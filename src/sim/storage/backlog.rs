@@ -1,11 +1,12 @@
 //! The life of the journal's files, and starts and stops with batches that aren't sorted.
 
-use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
+use super::machine::{CONF, MOMENT, Machine, TIMEOUT, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_seeds::Seeds;
+use ringlog_storage::ReadRange;
 use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
@@ -93,11 +94,11 @@ fn another_number_of_shards_needs_no_copy_and_no_space() {
             machine.start_without_sorting().await;
             assert!(machine.files(".seg").is_empty());
             machine.disk.leave_free(None);
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             machine.append_to_all(3).await;
             machine.crash(true);
             machine.start().await;
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             machine.stop().await;
             assert!(machine.files(".data").is_empty(), "the last shard that needs a file removes it");
         });
@@ -110,7 +111,7 @@ fn a_start_with_another_number_of_shards_survives_a_power_cut() {
         machine.conf.borrow_mut().shards = 2;
         machine.start().await;
         machine.append_to_all(3).await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
     });
 }
 
@@ -142,7 +143,7 @@ fn a_start_with_a_backlog_copies_nothing_and_needs_no_space() {
         machine.crash_with_backlog().await;
         machine.disk.leave_free(Some(0));
         machine.start().await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         for key in keys() {
             machine.check_batches(key).await;
         }
@@ -179,10 +180,10 @@ fn a_restart_reads_no_more_of_a_large_journal_than_of_a_small_one() {
         Machine::run(3, async |machine| {
             machine.start_without_sorting().await;
             for key in keys() {
-                machine.storage(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+                machine.storage(key).catalog().configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
             }
             for key in keys().into_iter().cycle().take(batches) {
-                machine.storage(key).append_room().wait().await;
+                machine.storage(key).backpressure().wait().await;
                 machine.append_durably(key, 3_000).await;
             }
             machine.crash(false);
@@ -201,12 +202,15 @@ fn records_of_different_lifetimes_get_different_files_and_are_written_once() {
     Machine::run(6, async |machine| {
         machine.start().await;
         machine.exec.saturate();
-        machine.storage(key(2)).configure(key(2), LogConf { retention_bytes: Some(100_000), ..CONF });
+        machine
+            .storage(key(2))
+            .catalog()
+            .configure(key(2), LogConf { retention_bytes: Some(100_000), ..CONF });
         let mut sorted_at_first = 0;
         for round in 0..200 {
             machine.append(key(0), 20_000);
             machine.append_durably(key(2), 20_000).await;
-            machine.storage(key(2)).request_retention(key(2));
+            machine.storage(key(2)).writer().request_retention(key(2));
             machine.exec.sleep(MOMENT / 2).await;
             if round == 50 {
                 sorted_at_first = machine.metrics().journal_sorted_bytes_total.get();
@@ -225,14 +229,14 @@ fn retention_frees_a_full_disk_although_each_log_has_one_segment() {
         machine.conf.borrow_mut().journal_bytes = 4 << 20;
         machine.start().await;
         let (storage, conf) = (machine.storage(key(0)), LogConf { segment_bytes: 1 << 30, ..CONF });
-        storage.configure(key(0), conf.clone());
+        storage.catalog().configure(key(0), conf.clone());
         machine.disk.leave_free(Some(12 << 20));
-        for _ in (0..100).take_while(|_| storage.blocked_logs().is_empty()) {
+        for _ in (0..100).take_while(|_| storage.health().blocked_logs().is_empty()) {
             machine.append(key(0), 500_000);
             machine.exec.sleep(MOMENT).await;
         }
-        storage.configure(key(0), LogConf { retention_ms: Some(1_000), ..conf });
-        machine.exec.sleep(2 * PATIENCE).await;
+        storage.catalog().configure(key(0), LogConf { retention_ms: Some(1_000), ..conf });
+        machine.exec.sleep(2 * TIMEOUT).await;
         assert_eq!(machine.take_trouble(), ["stalled", "resumed"]);
         machine.append_durably(key(0), 500_000).await;
         machine.cut_power_and_recover().await;
@@ -244,12 +248,12 @@ fn files_are_used_again_and_their_old_entries_stay_void() {
     Machine::run(4, async |machine| {
         machine.start().await;
         for key in keys() {
-            machine.storage(key).configure(key, LogConf { retention_bytes: Some(0), ..CONF });
+            machine.storage(key).catalog().configure(key, LogConf { retention_bytes: Some(0), ..CONF });
         }
         let append = async |batches| {
             for _ in 0..batches {
                 machine.append_to_all(4).await;
-                keys().into_iter().for_each(|key| machine.storage(key).request_retention(key));
+                keys().into_iter().for_each(|key| machine.storage(key).writer().request_retention(key));
             }
         };
         append(60).await;
@@ -267,10 +271,10 @@ fn records_that_expire_first_are_never_sorted() {
         machine.start().await;
         machine.exec.saturate();
         let storage = machine.storage(key(0));
-        storage.configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
+        storage.catalog().configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
         for _ in 0..40 {
             machine.append_durably(key(0), 30_000).await;
-            storage.request_retention(key(0));
+            storage.writer().request_retention(key(0));
             machine.exec.sleep(MOMENT).await;
         }
         assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), 0);
@@ -285,16 +289,16 @@ fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
         for _ in 0..8 {
             machine.append_durably(key(0), 30_000).await;
         }
-        // A checkpoint covers all batches, so only their spans keep the files.
+        // A checkpoint covers all batches, so only their extents keep the files.
         let second = machine.look(key(0), |log| log.batches[1].0.base_offset);
         machine.delete_records(key(0), second);
-        machine.storage(key(0)).wait_for_durable_start(key(0), second, PATIENCE).await;
+        machine.storage(key(0)).writer().wait_for_durable_start(key(0), second, TIMEOUT).await;
         machine.exec.sleep(MOMENT).await;
         let files = machine.files(".data");
         // There is no space for the checkpoint.
         machine.disk.inject_fault(0, DiskFault::Full(u64::MAX));
         machine.delete_records(key(0), machine.look(key(0), |log| log.boundary(log.end - 1)));
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert_eq!(machine.files(".data"), files);
         machine.cut_power_and_recover().await;
     });
@@ -322,7 +326,10 @@ fn a_consumer_of_all_logs_reads_the_journal_about_once_although_the_cache_is_sma
         while positions.iter().any(|(key, from)| *from < machine.look(*key, |log| log.end)) {
             for (key, from) in &mut positions {
                 let end = machine.look(*key, |log| log.end);
-                let plan = machine.storage(*key).reader(*key).unwrap().plan_read(*from, end, 1 << 20, true);
+                let plan = machine.storage(*key).reader().plan_read(
+                    *key,
+                    ReadRange { from: *from, upto: end, max_bytes: 1 << 20, first_whole: true },
+                );
                 for (meta, _) in split(plan.run().await.unwrap().concat().into()) {
                     (*from, bytes) = (meta.last_offset() + 1, bytes + meta.bytes as u64);
                 }
@@ -345,13 +352,13 @@ fn a_busy_shard_sorts_only_files_of_which_little_is_needed() {
             }
             if is_sparse {
                 machine.close_log(key(0)).await;
-                machine.storage(key(0)).delete(key(0)).await;
+                machine.storage(key(0)).catalog().delete(key(0)).await;
             }
             machine.exec.saturate();
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             let oldest = machine.files(".data").remove(0);
             machine.begin_sorting();
-            machine.exec.sleep(2 * PATIENCE).await;
+            machine.exec.sleep(2 * TIMEOUT).await;
             assert_eq!(machine.files(".seg").len(), usize::from(is_sparse));
             assert_eq!(machine.files(".data").contains(&oldest), !is_sparse);
             machine.cut_power_and_recover().await;
@@ -373,11 +380,11 @@ fn a_full_disk_gets_back_the_space_of_records_that_were_only_in_the_journal() {
         machine.exec.sleep(MOMENT).await;
         machine.disk.leave_free(Some(0));
         machine.begin_sorting();
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.close_log(key(0)).await;
-        machine.storage(key(0)).delete(key(0)).await;
-        machine.exec.sleep(PATIENCE).await;
-        assert!(!machine.storage(key(1)).lacks_room());
+        machine.storage(key(0)).catalog().delete(key(0)).await;
+        machine.exec.sleep(TIMEOUT).await;
+        assert!(!machine.storage(key(1)).health().lacks_room());
         machine.append_durably(key(1), 100).await;
         machine.cut_power_and_recover().await;
     });
@@ -390,18 +397,18 @@ fn a_full_disk_gets_back_the_space_of_a_log_that_has_a_tenth_of_each_file() {
         machine.start().await;
         machine.exec.saturate();
         let storage = machine.storage(key(0));
-        storage.configure(key(1), LogConf { segment_bytes: 1 << 30, ..CONF });
+        storage.catalog().configure(key(1), LogConf { segment_bytes: 1 << 30, ..CONF });
         machine.disk.leave_free(Some(16 << 20));
         while machine.is_durable(key(1)) {
             machine.append(key(0), 10_000);
             machine.append(key(1), 90_000);
             machine.exec.sleep(MOMENT).await;
         }
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert!(!machine.is_durable(key(1)), "the disk is full");
         machine.close_log(key(0)).await;
-        storage.delete(key(0)).await;
-        machine.exec.sleep(2 * PATIENCE).await;
+        storage.catalog().delete(key(0)).await;
+        machine.exec.sleep(2 * TIMEOUT).await;
         assert!(machine.is_durable(key(1)), "{:?}", machine.take_trouble());
         machine.cut_power_and_recover().await;
     });
@@ -416,7 +423,7 @@ fn a_full_disk_gets_back_a_tenth_of_each_file_that_shards_share() {
             machine.conf.borrow_mut().journal_bytes = 8 << 20;
             machine.start_without_sorting().await;
             for key in keys() {
-                machine.storage(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+                machine.storage(key).catalog().configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
             }
             for _ in 0..160 {
                 machine.append(key(0), sizes[0]);
@@ -427,14 +434,14 @@ fn a_full_disk_gets_back_a_tenth_of_each_file_that_shards_share() {
             machine.conf.borrow_mut().shards = 2;
             machine.start_without_sorting().await;
             machine.exec.saturate();
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             machine.begin_sorting();
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             let shared = machine.files(".data")[..6].to_vec();
             machine.disk.leave_free(Some(3 << 19));
             machine.close_log(key(2)).await;
-            machine.storage(key(2)).delete(key(2)).await;
-            machine.exec.sleep(12 * PATIENCE).await;
+            machine.storage(key(2)).catalog().delete(key(2)).await;
+            machine.exec.sleep(12 * TIMEOUT).await;
             let left = machine.files(".data");
             assert!(shared.iter().filter(|it| left.contains(it)).count() <= 2, "{sizes:?}: {left:?}");
             machine.disk.leave_free(None);
@@ -467,7 +474,7 @@ fn deleted_records_leave_the_disk_within_a_minute() {
                 1 => machine.truncate(key(0), Truncation::To(0)),
                 _ => {
                     machine.close_log(key(0)).await;
-                    machine.storage(key(0)).delete(key(0)).await;
+                    machine.storage(key(0)).catalog().delete(key(0)).await;
                 }
             }
             if way >= 3 {
@@ -492,10 +499,10 @@ fn a_log_that_is_opened_again_keeps_its_batches_and_not_those_that_were_dropped(
         // The new start needs a checkpoint, which refers to the files of this run.
         let start = machine.look(key(0), |log| log.batches[1].0.base_offset);
         machine.delete_records(key(0), start);
-        machine.storage(key(0)).wait_for_durable_start(key(0), start, PATIENCE).await;
+        machine.storage(key(0)).writer().wait_for_durable_start(key(0), start, TIMEOUT).await;
         assert!(machine.disk.has_file(&format!("{}/checkpoint", key(0))) && machine.files(".seg").is_empty());
         machine.append(key(0), 2_000);
-        machine.storage(key(0)).close_logs(&[key(0)]).wait().await;
+        machine.storage(key(0)).catalog().close_logs(&[key(0)]).wait().await;
         machine.exec.sleep(MOMENT).await;
         machine.open(key(0), LogOpening::Recover, false).await.unwrap();
         machine.append_durably(key(0), 2_000).await;

@@ -19,7 +19,7 @@ impl Machine {
             ..conf.clone()
         });
         self.start().await;
-        keys().into_iter().for_each(|key| self.storage(key).configure(key, ONE_SEGMENT));
+        keys().into_iter().for_each(|key| self.storage(key).catalog().configure(key, ONE_SEGMENT));
     }
 
     /// Appends 1 MB/s to all logs in turn, in batches of 1 kB and entries of 60 batches.
@@ -65,9 +65,15 @@ fn a_small_log_among_large_batches_is_copied_if_it_is_compacted_or_was_read() {
             max_lag_ms: i64::MAX,
             delete_retention_ms: 0,
         };
-        machine.storage(key(2)).configure(key(2), LogConf { compaction: Some(policy), ..ONE_SEGMENT });
+        machine
+            .storage(key(2))
+            .catalog()
+            .configure(key(2), LogConf { compaction: Some(policy), ..ONE_SEGMENT });
         for key in [key(0), key(1)] {
-            machine.storage(key).configure(key, LogConf { retention_ms: Some(3_600_000), ..ONE_SEGMENT });
+            machine
+                .storage(key)
+                .catalog()
+                .configure(key, LogConf { retention_ms: Some(3_600_000), ..ONE_SEGMENT });
         }
         let append = async |times| {
             for _ in 0..times {

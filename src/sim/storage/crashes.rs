@@ -2,7 +2,7 @@
 //! at any disk operation, also during a start or a stop. After a restart, each log must be a prefix of what it was,
 //! with everything that was reported as durable and nothing that was removed.
 
-use super::machine::{CONF, Machine, PATIENCE, key, keys, split};
+use super::machine::{CONF, Machine, TIMEOUT, key, keys, split};
 use super::model::ExpectedLog;
 use crate::disk::DiskFault;
 use futures_lite::future::{or, poll_once};
@@ -22,8 +22,8 @@ struct Coverage {
     /// The journal files with entries that the restarts have found.
     backlog_files: u64,
     sorted_bytes: u64,
-    /// The restarts that have found files in two lanes, and index pages of segments.
-    lanes: u64,
+    /// The restarts that have found files in two streams, and index pages of segments.
+    streams: u64,
     pages: u64,
 }
 
@@ -36,7 +36,7 @@ impl Machine {
         loop {
             let key = key(exec.below(3) as i32);
             if self.look(key, |log| log.truncation.is_none()) {
-                self.storage(key).append_room().wait().await;
+                self.storage(key).backpressure().wait().await;
                 self.change_log(key, exec.below(choices)).await;
             }
             exec.sleep(exec.micros(1, 600)).await;
@@ -55,7 +55,9 @@ impl Machine {
             55..62 => self.append(key, large / 2 + exec.below(large / 2)),
             62..70 if start < end => self.check_read(key, between(start, end - 1)).await,
             62..70 => {}
-            70..74 => drop(poll_once(storage.wait_for_durable_start(key, start, Duration::ZERO)).await),
+            70..74 => {
+                _ = poll_once(storage.writer().wait_for_durable_start(key, start, Duration::ZERO)).await
+            }
             // A follower takes the leader's log start offset, also beyond its durable batches, and retention runs later.
             76 | 77 => {
                 let start = if exec.chance(50) {
@@ -64,21 +66,21 @@ impl Machine {
                     self.look(key, |log| log.boundary(between(start, end)))
                 };
                 self.change(key, |log| log.start = start);
-                storage.set_log_start(key, start);
-                poll_once(storage.wait_for_durable_start(key, start, Duration::ZERO)).await;
+                storage.writer().set_log_start(key, start);
+                poll_once(storage.writer().wait_for_durable_start(key, start, Duration::ZERO)).await;
             }
             74 | 78..80 => self
                 .delete_records(key, self.look(key, |log| log.boundary(between(start, durable.max(start))))),
             75 | 80..88 => self.truncate(key, Truncation::To(between(start.max(end - 20), end))),
-            88..95 => drop(poll_once(storage.flush(key)).await),
+            88..95 => drop(poll_once(storage.writer().flush(key)).await),
             95..97 => self.truncate(key, Truncation::Restart(between(end, end + 50))),
             97..99 => {
                 self.close_log(key).await;
-                storage.delete(key).await;
+                storage.catalog().delete(key).await;
                 self.create(key).await;
             }
             _ => {
-                storage.flush(key).await;
+                storage.writer().flush(key).await;
                 self.close_log(key).await;
                 self.set_aside(key).await;
             }
@@ -103,9 +105,9 @@ impl Machine {
         let storage = self.storage(key);
         let (mut from, durable) = self.look(key, |log| (log.start, log.durable));
         self.change(key, |log| log.is_removed = true);
-        storage.set_aside(key, "aside").await.unwrap();
+        storage.catalog().set_aside(key, "aside").await.unwrap();
         while from < durable {
-            let salvaged = storage.salvage(key, Some("aside"), from).await.unwrap();
+            let salvaged = storage.health().salvage(key, Some("aside"), from).await.unwrap();
             let Salvaged::Batches(bytes) = salvaged else { panic!("{key} at {from}: {salvaged:?}") };
             for (meta, batch) in split(bytes) {
                 assert!(self.look(key, |log| log.batches_from(from)[0].1 == batch), "{key} at {from}");
@@ -130,9 +132,11 @@ impl Machine {
         self.open_logs().await;
         self.begin_sorting();
         if exec.chance(30) {
-            self.storage(key(2)).configure(key(2), LogConf { retention_bytes: Some(50_000), ..CONF });
+            self.storage(key(2))
+                .catalog()
+                .configure(key(2), LogConf { retention_bytes: Some(50_000), ..CONF });
         }
-        // Lanes are revised each second, and the disk counts as idle after two.
+        // Streams are revised each second, and the disk counts as idle after two.
         for _ in 0..exec.below(4).saturating_sub(1) {
             or(self.change_logs(), exec.sleep(exec.micros(2_000, 20_000))).await;
             self.replace_removed().await;
@@ -154,7 +158,7 @@ impl Machine {
     async fn replace_removed(&self) {
         for key in keys().into_iter().filter(|key| self.look(*key, |log| log.is_removed)) {
             self.close_log(key).await;
-            self.storage(key).delete(key).await;
+            self.storage(key).catalog().delete(key).await;
             self.create(key).await;
         }
     }
@@ -190,7 +194,7 @@ async fn run(machine: &Machine) -> Coverage {
         machine.crash(exec.chance(60));
         coverage.backlog_files += machine.indexes(true).len() as u64;
         coverage.pages += u64::from(!machine.indexes(false).is_empty());
-        coverage.lanes +=
+        coverage.streams +=
             u64::from(machine.files(".data").iter().any(|it| it.to_string_lossy().contains("-2.")));
     }
     machine.start_without_sorting().await;
@@ -214,7 +218,7 @@ fn what_is_reported_as_durable_or_removed_stays_so_after_a_crash() {
     runs.assert_mean_above(40.0, "durable batches", |run| run.durable_batches);
     runs.assert_mean_above(1.0, "full journal files at restarts", |run| run.backlog_files);
     runs.assert_mean_above(200_000.0, "sorted bytes", |run| run.sorted_bytes);
-    runs.assert_mean_above(0.1, "restarts with several lanes", |run| run.lanes);
+    runs.assert_mean_above(0.1, "restarts with several streams", |run| run.streams);
     runs.assert_mean_above(0.5, "restarts with index pages", |run| run.pages);
 }
 
@@ -229,7 +233,7 @@ fn the_power_may_fail_at_each_step_of_the_first_sorting() {
                 machine.disk.inject_fault(operation, DiskFault::Hangs);
                 machine.begin_sorting();
                 let sorts = async {
-                    machine.exec.sleep(2 * PATIENCE).await;
+                    machine.exec.sleep(2 * TIMEOUT).await;
                     assert_eq!(machine.files(".seg").len(), 3);
                     false
                 };

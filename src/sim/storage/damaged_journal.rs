@@ -1,7 +1,7 @@
 //! Damage to the files of a journal. No log may serve a wrong batch, or lack a durable batch without saying so. Damage
 //! to the head, an index or the manifest costs nothing.
 
-use super::machine::{MOMENT, Machine, PATIENCE, key, keys};
+use super::machine::{MOMENT, Machine, TIMEOUT, key, keys};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::ids::owner_shard;
@@ -32,8 +32,7 @@ impl Machine {
         let mut fates = [Fate::Whole; 3];
         for (key, fate) in keys().into_iter().zip(&mut fates) {
             let (marker, batches) = (format!("{key}/lost-records"), self.look(key, |log| log.batches.len()));
-            // The journal is loaded when a log can be opened.
-            self.storage(key).create_dirs(std::iter::empty()).await;
+
             let is_told = self.files("").iter().any(|path| path.to_string_lossy().contains(&marker));
             match self.open(key, LogOpening::Recover, is_told).await {
                 Err(OpenError::Damaged(_)) if is_told && !self.model.is_alone.get() => *fate = Fate::Refused,
@@ -47,7 +46,7 @@ impl Machine {
         self.scrub(key(0)).await;
         for (key, fate) in keys().into_iter().zip(&mut fates) {
             if *fate == Fate::Refused {
-                self.storage(key).set_aside(key, "damaged").await.unwrap();
+                self.storage(key).catalog().set_aside(key, "damaged").await.unwrap();
                 self.create(key).await;
             }
             self.check_batches(key).await;
@@ -291,7 +290,7 @@ fn entries_and_indexes_of_another_journal_are_ignored() {
             machine.append_batch(key(0), 0, BatchBuilder::new(Codec::None, 1).record(1, None, Some(&value)));
             machine.wait_until_durable(key(0)).await;
         }
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.crash(false);
     };
     let (entries, index_path, index) = Machine::run(6, async |other| {
@@ -323,7 +322,7 @@ fn a_damaged_copy_in_the_journal_never_replaces_the_sorted_batch() {
             machine.exec.sleep(MOMENT).await;
             machine.disk.inject_fault(operations, DiskFault::Hangs);
             machine.begin_sorting();
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             machine.crash(false);
             let (batch, journal) =
                 (machine.look(key(0), |log| log.batches[0].1.clone()), machine.files(".data"));
@@ -474,7 +473,7 @@ fn the_checkpoint_from_before_a_truncation_counts_as_lost() {
         let stale = machine.content(&path).await;
         machine.start_without_sorting().await;
         machine.truncate(key(0), Truncation::To(machine.look(key(0), |log| log.batches[1].0.base_offset)));
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.crash(false);
         machine.overwrite(&path, 0, &stale).await;
         machine.start_engines().await;
@@ -497,11 +496,11 @@ fn a_large_journal_is_not_searched_for_a_log_that_another_replica_has() {
             machine.open(key, LogOpening::Recover, false).await.unwrap();
         }
         machine.exec.saturate();
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.disk.take_journal_reads();
         machine.begin_sorting();
         machine.exec.sleep(Duration::from_millis(200)).await;
-        machine.storage(key(0)).set_aside(key(0), "damaged").await.unwrap();
+        machine.storage(key(0)).catalog().set_aside(key(0), "damaged").await.unwrap();
         let reads = machine.disk.take_journal_reads();
         assert!(reads < 32, "{reads} reads");
     });
@@ -513,12 +512,12 @@ fn a_second_stray_log_does_not_replace_the_first() {
         machine.start_without_sorting().await;
         machine.append_to_all(9).await;
         for extension in ["stray", "stray-2"] {
-            machine.storage(key(0)).close_logs(&[key(0)]).wait().await;
-            let path = machine.storage(key(0)).set_aside_numbered(key(0), "stray").await.unwrap();
+            machine.storage(key(0)).catalog().close_logs(&[key(0)]).wait().await;
+            let path = machine.storage(key(0)).catalog().set_aside_numbered(key(0), "stray").await.unwrap();
             assert_eq!(path.extension().unwrap(), extension);
             machine.create(key(0)).await;
         }
-        let first = machine.storage(key(0)).salvage(key(0), Some("stray"), 0).await;
+        let first = machine.storage(key(0)).health().salvage(key(0), Some("stray"), 0).await;
         assert!(matches!(first, Ok(ringlog_storage::Salvaged::Batches(_))), "{first:?}");
     });
 }

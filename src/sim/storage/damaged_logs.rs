@@ -1,7 +1,7 @@
 //! Damages a segment of a log, and repairs it. With another replica, the log must be restored exactly. Without another
 //! replica, it must serve no wrong batch, know exactly what it has lost, and keep later appends.
 
-use super::machine::{Machine, PATIENCE, key};
+use super::machine::{Machine, TIMEOUT, key};
 use crate::disk::Damage;
 use futures_lite::future::zip;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
@@ -11,7 +11,7 @@ use ringlog_storage::{LogOpening, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
 
-/// Maximum number of bytes that one injected corruption may cost. A sector spans a few batches, and a wrong offset or
+/// Maximum number of bytes that one injected corruption may cost. A sector extents a few batches, and a wrong offset or
 /// leader epoch also makes the neighbouring batch suspect.
 const LOST_BYTES_MAX: usize = 35_000;
 
@@ -19,13 +19,16 @@ impl Machine {
     /// Waits until the scrubber has read all logs, and everything that it has found is repaired or given up.
     pub(super) async fn scrub(&self, key: TopicPartition) {
         self.begin_sorting();
-        self.exec.sleep(PATIENCE + Duration::from_secs(4)).await;
+        self.exec.sleep(TIMEOUT + Duration::from_secs(4)).await;
         if self.give_up() {
-            self.exec.sleep(PATIENCE).await;
+            self.exec.sleep(TIMEOUT).await;
         }
         let storage = self.storage(key);
-        let damaged = storage.damaged_logs();
-        assert!(damaged.iter().all(|(key, log)| !log.is_damaged || storage.is_unopened(*key)), "{damaged:?}");
+        let damaged = storage.health().damaged_logs();
+        assert!(
+            damaged.iter().all(|(key, log)| !log.is_damaged || storage.health().is_unopened(*key)),
+            "{damaged:?}"
+        );
     }
 
     /// Starts the engine as the last complete replica, and repairs the first log. Returns the size of its lost batches.
@@ -143,8 +146,8 @@ fn two_readers_of_a_large_batch_with_a_flipped_bit_cause_one_repair() {
         let (one, other) = zip(machine.read(key(0), 0), machine.read(key(0), 0)).await;
         [one, other]
             .into_iter()
-            .for_each(|read| machine.storage(key(0)).note_damage(key(0), &read.unwrap_err()));
-        machine.exec.sleep(PATIENCE).await;
+            .for_each(|read| machine.storage(key(0)).reader().note_damage(key(0), &read.unwrap_err()));
+        machine.exec.sleep(TIMEOUT).await;
         assert_eq!(machine.metrics().repaired_segments_total.get(), 1);
         assert_eq!(machine.check_batches(key(0)).await, 0);
     });
@@ -156,7 +159,7 @@ fn a_stale_index_lets_no_truncation_end_beyond_the_last_batch() {
         let write_log = async |value: &[u8]| {
             machine.start_without_sorting().await;
             machine.truncate(key(0), Truncation::To(0));
-            machine.storage(key(0)).wait_for_truncation(key(0)).await;
+            machine.storage(key(0)).writer().wait_for_truncation(key(0)).await;
             for _ in 0..10 {
                 machine.append_batch(
                     key(0),
@@ -173,7 +176,7 @@ fn a_stale_index_lets_no_truncation_end_beyond_the_last_batch() {
         machine.open(key(0), LogOpening::Recover, false).await.unwrap();
         machine.model.expects_offline.set(true);
         machine.truncate(key(0), Truncation::To(5));
-        machine.storage(key(0)).wait_for_truncation(key(0)).await;
+        machine.storage(key(0)).writer().wait_for_truncation(key(0)).await;
         assert_eq!(machine.take_trouble(), ["offline"]);
     });
 }

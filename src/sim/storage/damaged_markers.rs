@@ -1,7 +1,7 @@
 //! Damages a transaction marker of the only replica. No aborted record may count as committed, and no transaction may
 //! stay open. A committed record counts as aborted only with the operator's consent.
 
-use super::machine::{MOMENT, Machine, PATIENCE, key};
+use super::machine::{MOMENT, Machine, TIMEOUT, key};
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, SortedMap};
 use ringlog_log::damage::is_placeholder;
@@ -117,7 +117,7 @@ async fn run(machine: &Machine) {
         machine.scrub(key(0)).await;
         machine.check_outcomes(&written).await;
         assert!(!flips_bit || !machine.has_given_up.get(), "one bit needs no operator");
-        exec.sleep(exec.micros(0, PATIENCE.as_micros() as u64)).await;
+        exec.sleep(exec.micros(0, TIMEOUT.as_micros() as u64)).await;
         machine.crash(true);
     }
 }

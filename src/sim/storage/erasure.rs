@@ -1,6 +1,6 @@
 //! A request to erase is done only when no file has the records that were deleted before it.
 
-use super::machine::{CONF, LOG_DIR, MOMENT, Machine, PATIENCE, key, keys};
+use super::machine::{CONF, LOG_DIR, MOMENT, Machine, TIMEOUT, key, keys};
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_io::FileSystem;
 use ringlog_seeds::Seeds;
@@ -14,8 +14,8 @@ impl Machine {
     /// Repeats a request, as a broker does. Returns whether all shards have finished it.
     fn erase(&self) -> bool {
         let storages = keys().map(|key| self.storage(key));
-        storages.iter().for_each(|it| it.erase(Some(1)));
-        storages.iter().all(|it| it.erase_progress().unwrap().is_done)
+        storages.iter().for_each(|it| it.health().erase(Some(1)));
+        storages.iter().all(|it| it.health().erase_progress().unwrap().is_done)
     }
 }
 
@@ -49,7 +49,7 @@ async fn run(machine: &Machine) {
         delete_all();
     } else {
         machine.close_log(key(0)).await;
-        machine.storage(key(0)).delete(key(0)).await;
+        machine.storage(key(0)).catalog().delete(key(0)).await;
     }
     let (crash_at, load_percent, mut steps) = (1 + exec.below(16), [0, 100][exec.below(2) as usize], 0);
     while !machine.erase() {
@@ -86,10 +86,10 @@ fn a_deleted_topic_is_erased_without_a_request_although_the_load_goes_on() {
             machine.append_batch(key(0), 0, batch);
             machine.append_durably(key(2), 30_000).await;
         }
-        assert!(machine.storage(key(0)).forget_topic(key(0).topic).is_empty());
+        assert!(machine.storage(key(0)).catalog().forget_topic(key(0).topic).is_empty());
         machine.close_log(key(0)).await;
-        machine.storage(key(0)).delete(key(0)).await;
-        let until = machine.exec.now() + 20 * PATIENCE;
+        machine.storage(key(0)).catalog().delete(key(0)).await;
+        let until = machine.exec.now() + 20 * TIMEOUT;
         while !machine.disk.files_with(&[SECRET; SECTOR_BYTES]).is_empty() {
             assert!(machine.exec.now() < until, "{:?}", machine.disk.files_with(&[SECRET; SECTOR_BYTES]));
             machine.append_durably(key(2), 1_000).await;
@@ -110,7 +110,7 @@ fn a_restart_knows_that_a_reused_file_has_old_records_after_its_entries() {
         }
         let first_names = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
         machine.close_log(key(0)).await;
-        machine.storage(key(0)).delete(key(0)).await;
+        machine.storage(key(0)).catalog().delete(key(0)).await;
         for _ in 0..4 + machine.exec.below(20) {
             machine.append_durably(key(1), 20_000 + machine.exec.below(20_000)).await;
             machine.exec.sleep(MOMENT).await;
@@ -139,7 +139,7 @@ fn a_file_that_was_absent_for_one_start_is_still_erased() {
         machine.append_batch(key(0), 0, batch);
         machine.append_to_all(24).await;
         machine.close_log(key(0)).await;
-        machine.storage(key(0)).delete(key(0)).await;
+        machine.storage(key(0)).catalog().delete(key(0)).await;
         machine.create(key(0)).await;
         machine.stop().await;
         let path = &machine.disk.files_with(&[SECRET; SECTOR_BYTES])[0];
@@ -155,14 +155,14 @@ fn a_file_that_was_absent_for_one_start_is_still_erased() {
     });
 }
 
-/// No log has spans for the batches of a segment that a repair has replaced, or of a directory that is gone.
+/// No log has extents for the batches of a segment that a repair has replaced, or of a directory that is gone.
 #[test]
 fn records_are_erased_although_their_log_has_lost_track_of_them() {
     for loses_dir in [false, true] {
         Machine::run(1, async |machine| {
             machine.start_without_sorting().await;
             machine.exec.saturate();
-            machine.storage(key(0)).configure(key(0), LogConf { segment_bytes: 1 << 30, ..CONF });
+            machine.storage(key(0)).catalog().configure(key(0), LogConf { segment_bytes: 1 << 30, ..CONF });
             let (secret, dir) = ([SECRET; 3 * SECTOR_BYTES], Path::new(LOG_DIR).join(key(0).to_string()));
             for _ in 0..30 {
                 machine.append_batch(
@@ -181,14 +181,20 @@ fn records_are_erased_although_their_log_has_lost_track_of_them() {
             machine.model.is_alone.set(true);
             machine.start_engines().await;
             for key in keys() {
-                while machine.storage(key).open(machine.request(key, LogOpening::Recover)).await.is_err() {
+                while machine
+                    .storage(key)
+                    .catalog()
+                    .open(machine.request(key, LogOpening::Recover))
+                    .await
+                    .is_err()
+                {
                     machine.give_up();
                     machine.exec.sleep(MOMENT).await;
                 }
             }
             machine.begin_sorting();
             machine.close_log(key(0)).await;
-            machine.storage(key(0)).delete(key(0)).await;
+            machine.storage(key(0)).catalog().delete(key(0)).await;
             while !machine.erase() {
                 machine.exec.sleep(MOMENT).await;
             }
@@ -207,7 +213,7 @@ fn a_segment_that_returns_after_it_was_given_up_is_named() {
             let content = machine.take_away(path).await;
             machine.start_alone().await;
             assert!(machine.give_up());
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             if restarts {
                 machine.stop().await;
                 machine.start_alone().await;
@@ -216,7 +222,7 @@ fn a_segment_that_returns_after_it_was_given_up_is_named() {
             while !machine.erase() {
                 machine.exec.sleep(MOMENT).await;
             }
-            let kept = machine.storage(key(0)).erase_progress().unwrap().kept;
+            let kept = machine.storage(key(0)).health().erase_progress().unwrap().kept;
             assert_eq!(kept, [format!("{} (until a restart)", path.display())]);
         });
     }

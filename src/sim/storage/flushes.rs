@@ -1,6 +1,6 @@
 //! The engine flushes each file and each name before the step that depends on it. `disk::flushes` explains the patterns.
 
-use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
+use super::machine::{CONF, MOMENT, Machine, TIMEOUT, key, keys};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::LeaderEpoch;
@@ -88,19 +88,19 @@ fn a_log_is_created_set_aside_and_deleted_durably() {
             machine.exec.sleep(MOMENT).await;
             let (storage, key) = (machine.storage(key(0)), key(0));
             let assert_durable = || machine.disk.unflushed().assert_lacks(&format!("name of ./log/{key}"));
-            let opening = if is_in_dir { storage.create_dirs([key].into_iter()).await } else { None };
+            let opening = if is_in_dir { storage.catalog().create_dirs(&[key]).await } else { None };
             machine.model.logs.borrow_mut().entry(key).or_default();
             machine.open(key, opening.unwrap_or(LogOpening::Create), false).await.unwrap();
             assert_durable();
             machine.append_durably(key, 1_000).await;
             machine.close_log(key).await;
-            storage.set_aside(key, "aside").await.unwrap();
+            storage.catalog().set_aside(key, "aside").await.unwrap();
             assert_durable();
             machine.disk.unflushed().assert_lacks("name of *.durable");
             machine.create(key).await;
             assert_durable();
             machine.close_log(key).await;
-            storage.delete(key).await;
+            storage.catalog().delete(key).await;
             assert_durable();
         });
     }
@@ -111,7 +111,7 @@ fn a_checkpoint_follows_its_index_and_precedes_its_receipt() {
     Machine::run(5, async |machine| {
         machine.start().await;
         machine.disk.record_steps();
-        machine.storage(key(0)).configure(key(0), LogConf { segment_bytes: 1 << 30, ..CONF });
+        machine.storage(key(0)).catalog().configure(key(0), LogConf { segment_bytes: 1 << 30, ..CONF });
         for _ in 0..30 {
             (0..10).for_each(|_| machine.append(key(0), 8_000));
             machine.wait_until_durable(key(0)).await;
@@ -234,7 +234,7 @@ fn compaction_removes_the_old_segments_only_after_the_new_one_has_its_name() {
             max_lag_ms: i64::MAX,
             delete_retention_ms: 0,
         };
-        machine.storage(key(0)).configure(key(0), LogConf { compaction: Some(policy), ..CONF });
+        machine.storage(key(0)).catalog().configure(key(0), LogConf { compaction: Some(policy), ..CONF });
         machine.exec.sleep(Duration::from_secs(40)).await;
         assert!(!machine.disk.before_each("rename *compacted.new").is_empty());
         for step in ["unlink *.seg", "create *checkpoint.new"] {
@@ -257,10 +257,10 @@ fn the_files_of_deleted_records_are_durably_gone() {
             machine.begin_sorting();
             for key in keys() {
                 machine.close_log(key).await;
-                machine.storage(key).delete(key).await;
+                machine.storage(key).catalog().delete(key).await;
             }
             for _ in 0..14 {
-                machine.exec.sleep(PATIENCE).await;
+                machine.exec.sleep(TIMEOUT).await;
                 machine.disk.unflushed().assert_lacks("name of *.data");
             }
             assert!(!machine.disk.before_each("unlink *.data").is_empty());
@@ -297,7 +297,7 @@ fn a_log_that_is_not_open_is_flushed_before_the_journal_relies_on_it() {
         machine.start_with_segments().await;
         machine.crash_unflushed("");
         machine.start_engines().await;
-        machine.storage(key(0)).salvage(key(0), None, 0).await.unwrap();
+        machine.storage(key(0)).health().salvage(key(0), None, 0).await.unwrap();
         machine.disk.unflushed().assert_lacks("name of */checkpoint");
     });
 }
@@ -311,7 +311,7 @@ fn a_log_that_is_set_aside_gets_a_new_checkpoint_only_with_the_marker_of_its_los
         machine.disk.remove(&machine.files(&format!("{}/checkpoint", key(0)))[0]).await.unwrap();
         machine.disk.record_steps();
         machine.start_engines().await;
-        machine.storage(key(0)).set_aside(key(0), "damaged").await.unwrap();
+        machine.storage(key(0)).catalog().set_aside(key(0), "damaged").await.unwrap();
         assert!(machine.disk.has_file("lost-records"));
         machine.disk.before("rename *.damaged/checkpoint.new").assert_lacks("*lost-records");
     });
@@ -337,9 +337,9 @@ fn a_receipt_is_lowered_durably_before_its_checkpoint() {
     Machine::run(14, async |machine| {
         machine.start().await;
         machine.truncate(key(0), Truncation::Restart(100));
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.disk.record_steps();
-        machine.storage(key(0)).appender(key(0)).unwrap().start_at(50, machine.wall_ms());
+        machine.storage(key(0)).writer().start_at(key(0), 50, machine.wall_ms());
         machine.change(key(0), |log| log.restart_at(50));
         machine.append_durably(key(0), 100).await;
         machine.sort().await;
@@ -356,7 +356,7 @@ fn the_deadline_for_erasing_is_durable_before_a_log_is_gone() {
         machine.disk.open(&machine.files("journal-0")[0]).await.unwrap().sync().await.unwrap();
         machine.disk.record_steps();
         machine.close_log(key(0)).await;
-        machine.storage(key(0)).delete(key(0)).await;
+        machine.storage(key(0)).catalog().delete(key(0)).await;
         machine.disk.before("write *journal-0");
         machine.disk.before(&format!("rename ./log/{}", key(0))).assert_lacks("*journal-0");
     });

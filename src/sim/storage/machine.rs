@@ -9,12 +9,13 @@ use crate::world::SimRuntime;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, ShardId, TopicId, TopicPartition};
 use ringlog_base::{ids::owner_shard, join_all};
-use ringlog_io::{FileSystem, FlushScope};
+use ringlog_io::{FileSystem, FlushScope, World};
 use ringlog_log::damage::is_placeholder;
 use ringlog_metrics::ShardMetrics;
+use ringlog_metrics::dirs::{Absence, LogDirs};
 use ringlog_storage::{
-    LogConf, LogOpening, LogStorage, OpenError, OpenRequest, Reserve, SharedDisk, StorageConf, StorageError,
-    StorageSetup, Truncation,
+    DataDir, LogConf, LogOpening, OpenError, OpenRequest, ReadRange, Reserve, ShardStorage, SharedDisk,
+    StorageConf, StorageError, Truncation,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::{Cell, RefCell};
@@ -28,7 +29,7 @@ const STEPS_MAX: u64 = 3_000_000;
 const HISTORIES_MAX: u64 = 100;
 
 /// How long the tests wait: enough for any operation that isn't blocked by a fault.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time in which a broker without load has written the head of its journal, and has its files ready.
 pub(super) const MOMENT: Duration = Duration::from_millis(200);
@@ -45,7 +46,7 @@ pub(super) const CONF: LogConf = LogConf {
     copy: None,
 };
 
-/// The last log is of another topic, so that it may get another lane.
+/// The last log is of another topic, so that it may get another stream.
 pub(super) fn key(index: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([7 + u8::from(index == 2); 16]), partition: PartitionIndex(index) }
 }
@@ -64,7 +65,7 @@ pub(super) struct Machine {
     pub(super) conf: RefCell<StorageConf>,
     /// The metrics of the current process.
     metrics: RefCell<Arc<ShardMetrics>>,
-    storages: RefCell<Vec<Rc<LogStorage>>>,
+    storages: RefCell<Vec<Rc<ShardStorage>>>,
     process: Cell<u32>,
     /// Whether the operator has had to give up files.
     pub(super) has_given_up: Cell<bool>,
@@ -102,40 +103,42 @@ impl Machine {
         seeds.find_map(|seed| Machine::run(seed, &test)).expect("some history notices its damage")
     }
 
-    pub(super) fn storage(&self, key: TopicPartition) -> Rc<LogStorage> {
+    pub(super) fn storage(&self, key: TopicPartition) -> Rc<ShardStorage> {
         let storages = self.storages.borrow();
-        storages[usize::from(owner_shard(key, u16::try_from(storages.len()).unwrap()).0)].clone()
+        let storage = &storages[usize::from(owner_shard(key, u16::try_from(storages.len()).unwrap()).0)];
+        storage.catalog().place(&[key], &|_| None, &|_| false);
+        storage.clone()
     }
 
     pub(super) fn metrics(&self) -> Arc<ShardMetrics> {
         self.metrics.borrow().clone()
     }
 
-    /// Starts the engines, but opens no log.
-    pub(super) async fn start_engines(&self) {
+    pub(super) fn new_process(&self) -> World {
         let (exec, group) = (self.exec.clone(), TaskGroup(self.process.get() + 1));
         self.process.set(group.0);
-        let world = Rc::new(SimRuntime {
+        Rc::new(SimRuntime {
             network: Network::new(&exec),
             exec,
             group,
             disk: Rc::new(self.disk.clone()),
             host: Host(0),
-        });
+        })
+    }
+
+    /// Starts the engines, but opens no log.
+    pub(super) async fn start_engines(&self) {
+        let world = self.new_process();
         let conf = self.conf.borrow().clone();
         self.conf.borrow_mut().was_clean = false;
         self.metrics.take();
+        let all = LogDirs::new(&[LOG_DIR.to_owned()], conf.shards, Absence::None);
         let disk = SharedDisk::for_node(1, conf.shards).remove(0);
         let start = |shard| {
-            let storage = LogStorage::new(StorageSetup {
-                world: world.clone(),
-                conf: StorageConf { shard: ShardId(shard), ..conf.clone() },
-                metrics: self.metrics(),
-                reserve: Reserve::new(world.clone(), world.disk.clone(), Path::new("."), conf.journal_bytes),
-                disk: disk.clone(),
-            });
-            let owner = Rc::downgrade(&self.model);
-            storage.start(owner, self.model.clone());
+            let dir = data_dir(&world, &conf, (&all, 0), &disk);
+            let conf = StorageConf { shard: ShardId(shard), ..conf.clone() };
+            let storage = ShardStorage::new(&world, &conf, &self.metrics(), &[dir]);
+            storage.start(&(Rc::downgrade(&self.model) as _), &(self.model.clone() as _));
             Rc::new(storage)
         };
         let storages: Vec<_> = (0..conf.shards).map(start).collect();
@@ -160,7 +163,7 @@ impl Machine {
     pub(super) async fn open_logs(&self) {
         for key in keys() {
             if self.model.logs.borrow().get(&key).is_none_or(|log| log.is_removed) {
-                self.storage(key).delete(key).await;
+                self.storage(key).catalog().delete(key).await;
                 self.create(key).await;
             } else {
                 self.open(key, LogOpening::Recover, false).await.expect("nothing is damaged");
@@ -171,7 +174,7 @@ impl Machine {
     }
 
     pub(super) fn begin_sorting(&self) {
-        self.storages.borrow().iter().for_each(|storage| storage.end_recovery());
+        self.storages.borrow().iter().for_each(|storage| storage.catalog().end_recovery());
     }
 
     /// Starts and checks the engines, and waits until they are idle.
@@ -182,7 +185,7 @@ impl Machine {
 
     /// Leaves the disk idle until the segment files have all batches, and the checkpoints say so. For one shard.
     pub(super) async fn sort(&self) {
-        self.exec.sleep(2 * PATIENCE).await;
+        self.exec.sleep(2 * TIMEOUT).await;
         assert_eq!(self.metrics().journal_unsorted_bytes.get(), 0, "an idle disk is used for sorting");
     }
 
@@ -203,7 +206,7 @@ impl Machine {
     /// Creates an empty log in place of a log that was removed.
     pub(super) async fn create(&self, key: TopicPartition) {
         let opening = match self.exec.chance(50) {
-            true => self.storage(key).create_dirs([key].into_iter()).await.unwrap(),
+            true => self.storage(key).catalog().create_dirs(&[key]).await.unwrap(),
             false => LogOpening::Create,
         };
         let mut log = ExpectedLog::default();
@@ -231,8 +234,8 @@ impl Machine {
     pub(super) fn give_up(&self) -> bool {
         let mut is_waiting = false;
         for storage in self.storages.borrow().iter() {
-            let missing = storage.missing_files();
-            storage.give_up(missing.token);
+            let missing = storage.health().missing_files().remove(0);
+            storage.health().give_up(missing.token);
             is_waiting |= !missing.logs.is_empty();
         }
         assert!(
@@ -252,7 +255,7 @@ impl Machine {
     ) -> Result<(), OpenError> {
         let request = self.request(key, opening);
         let opened = loop {
-            match self.storage(key).open(request.clone()).await {
+            match self.storage(key).catalog().open(request.clone()).await {
                 Err(OpenError::Repairing) => {
                     self.give_up();
                     self.exec.sleep(Duration::from_millis(10)).await;
@@ -275,13 +278,16 @@ impl Machine {
         from: Offset,
     ) -> Result<Vec<(BatchMeta, Bytes)>, StorageError> {
         let (end, max_bytes) = (self.look(key, |log| log.end), 1 << self.exec.below(19));
-        let plan = self.storage(key).reader(key).unwrap().plan_read(from, end, max_bytes, true);
+        let plan = self
+            .storage(key)
+            .reader()
+            .plan_read(key, ReadRange { from, upto: end, max_bytes, first_whole: true });
         Ok(split(plan.run().await?.concat().into()))
     }
 
     /// The offsets that the engine knows to be lost.
     pub(super) fn lost(&self, key: TopicPartition) -> Vec<Range<Offset>> {
-        self.storage(key).damaged_logs().remove(&key).unwrap_or_default().lost
+        self.storage(key).health().damaged_logs().remove(&key).unwrap_or_default().lost
     }
 
     /// Checks that a log has the model's batches, except for batches that it knows to be lost. Returns their size.
@@ -335,8 +341,8 @@ impl Machine {
     /// Appends a batch that has its offset and its leader epoch.
     pub(super) fn append_bytes(&self, key: TopicPartition, batch: Bytes) {
         let (storage, meta) = (self.storage(key), BatchMeta::read(&batch).unwrap());
-        storage.appender(key).unwrap().append_copy(&batch, &meta, self.wall_ms());
-        storage.commit();
+        storage.writer().append_copy(key, &batch, &meta, self.wall_ms());
+        storage.writer().commit();
         self.change(key, |log| log.push(meta, batch));
     }
 
@@ -350,7 +356,7 @@ impl Machine {
     }
 
     pub(super) async fn wait_until_durable(&self, key: TopicPartition) {
-        self.storage(key).wait_for_commits(|| self.is_durable(key)).await;
+        self.storage(key).writer().commits().until(|| self.is_durable(key)).await;
     }
 
     pub(super) fn is_durable(&self, key: TopicPartition) -> bool {
@@ -359,27 +365,27 @@ impl Machine {
 
     pub(super) fn truncate(&self, key: TopicPartition, truncation: Truncation) {
         self.change(key, |log| log.truncation = Some(truncation));
-        self.storage(key).truncate(key, truncation);
+        self.storage(key).writer().truncate(key, truncation, Default::default());
     }
 
     /// Deletes the records below an offset, as DeleteRecords does.
     pub(super) fn delete_records(&self, key: TopicPartition, start: Offset) {
         self.change(key, |log| log.start = start);
-        self.storage(key).set_log_start(key, start);
-        self.storage(key).request_retention(key);
+        self.storage(key).writer().set_log_start(key, start);
+        self.storage(key).writer().request_retention(key);
     }
 
     /// Closes a log, and waits until its files may be removed.
     pub(super) async fn close_log(&self, key: TopicPartition) {
         self.change(key, |log| log.is_removed = true);
-        self.storage(key).close_logs(&[key]).wait().await;
+        self.storage(key).catalog().close_logs(&[key]).wait().await;
     }
 
     /// Closes the engines. Returns whether all were closed cleanly.
     pub(super) async fn close(&self) -> bool {
         let storages = self.storages.borrow().clone();
         let is_clean =
-            !join_all(storages.iter().map(|storage| storage.close(PATIENCE))).await.contains(&false);
+            !join_all(storages.iter().map(|storage| storage.close(TIMEOUT))).await.contains(&false);
         self.conf.borrow_mut().was_clean = is_clean;
         is_clean
     }
@@ -394,8 +400,9 @@ impl Machine {
     pub(super) fn crash(&self, cuts_power: bool) {
         for storage in self.storages.take() {
             for (key, log) in self.model.logs.borrow_mut().iter_mut() {
-                let reported = storage.reader(*key).map_or(0, |reader| reader.durable_start());
-                log.durable_start = log.durable_start.max(reported);
+                if storage.catalog().is_open(*key) {
+                    log.durable_start = log.durable_start.max(storage.reader().marks(*key).durable_start);
+                }
             }
         }
         self.exec.kill(TaskGroup(self.process.get()));
@@ -440,4 +447,15 @@ impl Machine {
 /// Divides bytes into their batches.
 pub(super) fn split(mut bytes: Bytes) -> Vec<(BatchMeta, Bytes)> {
     std::iter::from_fn(|| BatchMeta::read(&bytes).map(|meta| (meta, bytes.split_to(meta.bytes)))).collect()
+}
+
+pub(super) fn data_dir(
+    world: &World,
+    conf: &StorageConf,
+    (all, index): (&Arc<LogDirs>, usize),
+    disk: &SharedDisk,
+) -> DataDir {
+    let (files, was_clean) = (world.files().clone(), conf.was_clean);
+    let reserve = Reserve::new(world.clone(), files.clone(), Path::new("."), conf.journal_bytes);
+    DataDir { index, all: all.clone(), files, path: PathBuf::new(), reserve, disk: disk.clone(), was_clean }
 }

@@ -1,6 +1,6 @@
 //! A file of the only replica is absent or short for a while. Its return must heal everything.
 
-use super::machine::{LOG_DIR, MOMENT, Machine, PATIENCE, key, keys};
+use super::machine::{LOG_DIR, MOMENT, Machine, TIMEOUT, key, keys};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::FileSystem;
 use ringlog_log::journal::FileIndex;
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 impl Machine {
     /// Opens the logs that are closed, except those that wait.
     pub(super) async fn try_to_open(&self) {
-        for key in keys().into_iter().filter(|key| self.storage(*key).reader(*key).is_none()) {
-            match self.storage(key).open(self.request(key, LogOpening::Recover)).await {
+        for key in keys().into_iter().filter(|key| !self.storage(*key).catalog().is_open(*key)) {
+            match self.storage(key).catalog().open(self.request(key, LogOpening::Recover)).await {
                 Ok(opened) => self.change(key, |log| {
                     log.note_recovered(&opened.state, false, &self.lost(key));
                     log.status = opened.status;
@@ -28,12 +28,15 @@ impl Machine {
         self.start_engines().await;
         self.try_to_open().await;
         self.begin_sorting();
-        self.exec.sleep(2 * PATIENCE).await;
+        self.exec.sleep(2 * TIMEOUT).await;
     }
 
     pub(super) fn waits_for(&self, path: &Path) -> bool {
         let name = path.file_name().unwrap().to_str().unwrap();
-        keys().into_iter().flat_map(|key| self.storage(key).missing_files().files).any(|it| it.contains(name))
+        keys()
+            .into_iter()
+            .flat_map(|key| self.storage(key).health().missing_files().remove(0).files)
+            .any(|it| it.contains(name))
     }
 
     pub(super) async fn take_away(&self, path: &Path) -> Vec<u8> {
@@ -46,7 +49,7 @@ impl Machine {
     pub(super) async fn assert_whole(&self) {
         for key in keys() {
             assert_eq!((self.check_batches(key).await, self.lost(key)), (0, Vec::new()));
-            assert!(self.storage(key).missing_files().logs.is_empty());
+            assert!(self.storage(key).health().missing_files().remove(0).logs.is_empty());
         }
     }
 
@@ -93,13 +96,13 @@ async fn run(machine: &Machine, kind: &str) -> Option<()> {
         machine.start_alone().await;
     }
     // Erasing makes the sorter copy all that it can.
-    keys().into_iter().for_each(|key| machine.storage(key).erase(Some(1)));
-    exec.sleep(4 * PATIENCE).await;
+    keys().into_iter().for_each(|key| machine.storage(key).health().erase(Some(1)));
+    exec.sleep(4 * TIMEOUT).await;
     if !machine.waits_for(path) {
         machine.assert_whole().await;
         return None;
     }
-    for key in keys().into_iter().filter(|key| machine.storage(*key).reader(*key).is_some()) {
+    for key in keys().into_iter().filter(|key| machine.storage(*key).catalog().is_open(*key)) {
         machine.append_durably(key, 3_000).await;
     }
     for _ in 0..exec.below(3) {
@@ -133,7 +136,7 @@ async fn return_file(machine: &Machine, path: &Path, content: &[u8], copied: Opt
     if restarts {
         machine.start_alone().await
     } else {
-        exec.sleep(PATIENCE).await
+        exec.sleep(TIMEOUT).await
     }
     machine.try_to_open().await;
     exec.sleep(MOMENT).await;
@@ -170,9 +173,9 @@ fn logs_without_checkpoints_find_their_batches_in_a_file_that_returns() {
         machine.start_alone().await;
         assert!(machine.waits_for(&path));
         machine.overwrite(&path, 0, &content).await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.try_to_open().await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.assert_whole().await;
     });
 }
@@ -184,16 +187,16 @@ fn a_consent_covers_only_the_losses_that_were_shown() {
         let (files, storage) = (machine.files(".seg"), || machine.storage(key(0)));
         machine.take_away(&files[0]).await;
         machine.start_alone().await;
-        let outdated = storage().missing_files();
-        machine.exec.sleep(8 * PATIENCE).await;
+        let outdated = storage().health().missing_files().remove(0);
+        machine.exec.sleep(8 * TIMEOUT).await;
         machine.take_away(&files[1]).await;
-        machine.exec.sleep(PATIENCE).await;
-        storage().give_up(outdated.token);
-        machine.exec.sleep(PATIENCE).await;
-        let shown = storage().missing_files();
+        machine.exec.sleep(TIMEOUT).await;
+        storage().health().give_up(outdated.token);
+        machine.exec.sleep(TIMEOUT).await;
+        let shown = storage().health().missing_files().remove(0);
         assert_eq!((shown.files.len(), machine.lost(key(0))), (2, Vec::new()));
-        storage().give_up(shown.token);
-        machine.exec.sleep(PATIENCE).await;
+        storage().health().give_up(shown.token);
+        machine.exec.sleep(TIMEOUT).await;
         assert_eq!(machine.lost(key(0)), shown.logs[&key(0)]);
 
         // A segment with placeholders has the name of a compacted segment, which the checkpoint doesn't know.
@@ -201,11 +204,11 @@ fn a_consent_covers_only_the_losses_that_were_shown() {
         let path = &machine.files(".seg")[0];
         let content = machine.take_away(path).await;
         machine.start_alone().await;
-        storage().give_up(shown.token);
-        machine.exec.sleep(PATIENCE).await;
+        storage().health().give_up(shown.token);
+        machine.exec.sleep(TIMEOUT).await;
         assert!(*path != files[0] && machine.waits_for(path));
         machine.overwrite(path, 0, &content).await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert!(!machine.waits_for(path));
         machine.check_batches(key(0)).await;
     });
@@ -220,7 +223,7 @@ fn a_replica_that_gets_the_records_back_ends_the_wait() {
         machine.start_alone().await;
         assert!(machine.waits_for(path));
         machine.model.is_alone.set(false);
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.assert_whole().await;
     });
 }
@@ -267,7 +270,7 @@ fn a_file_is_waited_for_although_the_head_knows_none_of_its_entries() {
         machine.start_alone().await;
         assert!(machine.waits_for(path), "a restart goes on waiting");
         machine.overwrite(path, 0, &content).await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.try_to_open().await;
         machine.assert_whole().await;
         machine.crash(true);
@@ -360,7 +363,7 @@ fn a_stalled_copy_is_waited_for_if_only_the_index_knows_its_entries() {
         machine.start_alone().await;
         assert!(machine.waits_for(path));
         machine.overwrite(path, 0, &content[..2 * BLOCK_BYTES]).await;
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         machine.try_to_open().await;
         assert!(machine.waits_for(path), "a part of the file doesn't end the wait");
         return_file(machine, path, &content, Some(2 * BLOCK_BYTES)).await;
@@ -383,8 +386,8 @@ async fn start_without_dir(machine: &Machine) -> (PathBuf, PathBuf) {
     move_dir(machine, &dir, &away).await;
     for restarts in (0..=exec.below(3)).rev() {
         machine.start_alone().await;
-        machine.storage(key(0)).erase(Some(1));
-        exec.sleep(PATIENCE).await;
+        machine.storage(key(0)).health().erase(Some(1));
+        exec.sleep(TIMEOUT).await;
         assert!(machine.waits_for(&dir));
         machine.append_durably(key(1), 3_000).await;
         if restarts > 0 {
@@ -405,7 +408,7 @@ fn a_directory_that_returns_heals_its_log() {
         let (dir, away) = start_without_dir(machine).await;
         move_dir(machine, &away, &dir).await;
         if machine.exec.chance(50) {
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             machine.try_to_open().await;
             machine.append_to_all(3).await;
         }
@@ -421,9 +424,16 @@ fn a_directory_that_is_given_up_is_a_recorded_loss() {
     let run = async |machine: &Machine| {
         start_without_dir(machine).await;
         assert!(machine.give_up());
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         for _ in 0..2 {
-            assert!(machine.storage(key(0)).open(machine.request(key(0), LogOpening::Recover)).await.is_ok());
+            assert!(
+                machine
+                    .storage(key(0))
+                    .catalog()
+                    .open(machine.request(key(0), LogOpening::Recover))
+                    .await
+                    .is_ok()
+            );
             assert_eq!(machine.lost(key(0)).len(), 1);
             machine.crash(true);
             machine.start_engines().await;

@@ -1,11 +1,12 @@
 //! Counts what readers and rebuilds read of a journal in which the small batches of many logs lie mixed.
 
-use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
+use super::machine::{CONF, MOMENT, Machine, TIMEOUT, key, keys, split};
 use crate::disk::DiskFault;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition, join_all};
 use ringlog_io::FileSystem;
-use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};
+use ringlog_metrics::dirs::{Absence, LogDirs};
+use ringlog_storage::{LogConf, LogOpening, ReadRange, ShardStorage, SharedDisk, StorageConf, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 
 const LOGS: i32 = 64;
@@ -27,7 +28,7 @@ impl Machine {
         self.start_engines().await;
         for key in (0..LOGS).map(key) {
             self.create(key).await;
-            self.storage(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+            self.storage(key).catalog().configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
         }
         for _ in 0..rounds / 8 {
             // Some logs get several times the batches of others.
@@ -54,10 +55,13 @@ impl Machine {
     /// Reads as a fetch does, and compares the batches with the model. Returns false at the end of all logs.
     async fn fetch(&self, places: &mut [(TopicPartition, Offset)]) -> bool {
         let storage = self.storage(key(0));
-        storage.expect_reads(&mut places.iter().map(|(key, from)| (*key, *from, FETCH_BYTES)));
+        storage.reader().expect_reads(&mut places.iter().map(|(key, from)| (*key, *from, FETCH_BYTES)));
         let mut reads = Vec::new();
         for (key, from) in places.iter_mut().filter(|(key, from)| *from < self.look(*key, |log| log.end)) {
-            let plan = storage.reader(*key).unwrap().plan_read(*from, Offset::MAX, FETCH_BYTES, true);
+            let plan = storage.reader().plan_read(
+                *key,
+                ReadRange { from: *from, upto: Offset::MAX, max_bytes: FETCH_BYTES, first_whole: true },
+            );
             reads.push(async move {
                 let found = split(plan.run().await.unwrap().concat().into());
                 self.look(*key, |log| {
@@ -143,10 +147,13 @@ fn lost_indexes_and_lost_checkpoints_take_one_pass() {
                 machine.disk.sync_dir(path.parent().unwrap()).await.unwrap();
             }
             machine.reopen().await;
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             machine.assert_read(size, 115, 30_000);
             assert_eq!(machine.metrics().damage_found_total.get(), count as u64);
-            assert!(machine.storage(key(0)).damaged_logs().is_empty() && machine.files(".seg").is_empty());
+            assert!(
+                machine.storage(key(0)).health().damaged_logs().is_empty()
+                    && machine.files(".seg").is_empty()
+            );
             machine.conf.borrow_mut().tail_cache_bytes = 16 << 20;
             machine.reopen().await;
             machine.consume((0..8).flat_map(topic).collect()).await;
@@ -164,7 +171,7 @@ fn a_power_cut_during_the_rebuild_of_indexes_loses_nothing() {
             for run in 0..3 {
                 machine.start_without_sorting().await;
                 for key in keys() {
-                    machine.storage(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+                    machine.storage(key).catalog().configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
                 }
                 machine.append_to_all(15).await;
                 if run == 0 {
@@ -184,7 +191,7 @@ fn a_power_cut_during_the_rebuild_of_indexes_loses_nothing() {
             });
             open().await;
             machine.disk.inject_fault(operations, DiskFault::Hangs);
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             let is_complete = operations == 1_000;
             machine.crash(true);
             open().await;
@@ -193,11 +200,11 @@ fn a_power_cut_during_the_rebuild_of_indexes_loses_nothing() {
                 for from in machine.look(key, |log| [0, log.end - 1]) {
                     if let Err(error) = machine.read(key, from).await {
                         assert!(!is_complete, "{error}");
-                        machine.storage(key).note_damage(key, &error);
+                        machine.storage(key).reader().note_damage(key, &error);
                     }
                 }
             }
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(TIMEOUT).await;
             for key in keys() {
                 assert_eq!(machine.check_batches(key).await, 0);
             }
@@ -219,7 +226,7 @@ fn a_rebuilt_index_has_no_truncated_batch_in_place_of_an_unreadable_entry() {
             append(key, b"old value").await;
         }
         machine.truncate(key(0), Truncation::To(9));
-        machine.storage(key(0)).wait_for_truncation(key(0)).await;
+        machine.storage(key(0)).writer().wait_for_truncation(key(0)).await;
         machine.change(key(0), |log| log.epoch += 1);
         append(key(0), b"new value").await;
         for _ in 0..10 {
@@ -241,10 +248,25 @@ fn a_rebuilt_index_has_no_truncated_batch_in_place_of_an_unreadable_entry() {
         for key in keys() {
             machine.open(key, LogOpening::Recover, false).await.unwrap();
         }
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert_eq!(machine.metrics().damage_found_total.get(), 3, "no new index is found damaged");
         for key in keys() {
             assert_eq!(machine.check_batches(key).await, 0);
         }
+    });
+}
+
+#[test]
+fn a_fetch_leaves_out_the_directories_that_have_failed_before_their_replay() {
+    Machine::run(1, async |machine| {
+        let (world, conf) = (machine.new_process(), machine.conf.borrow().clone());
+        let (all, disks) =
+            (LogDirs::new(&["a".to_owned(), "b".to_owned()], 1, Absence::None), SharedDisk::for_node(2, 1));
+        let dirs = [0, 1].map(|index| super::machine::data_dir(&world, &conf, (&all, index), &disks[index]));
+        let storage = ShardStorage::new(&world, &conf, &machine.metrics(), &dirs);
+        all.all().iter().for_each(|dir| dir.fail("dead".to_owned()));
+        storage.tick();
+        storage.reader().expect_reads(&mut [(key(0), 0, FETCH_BYTES)].into_iter());
+        assert!(storage.health().has_failed());
     });
 }

@@ -1,6 +1,6 @@
 //! Logs that don't change cost no periodic work, and still get all that is due.
 
-use super::machine::{CONF, MOMENT, Machine, PATIENCE, key};
+use super::machine::{CONF, MOMENT, Machine, TIMEOUT, key};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_storage::LogConf;
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -19,8 +19,8 @@ impl Machine {
     }
 
     async fn wait_until_quiet(&self) {
-        self.exec.sleep(2 * PATIENCE).await;
-        assert_eq!(self.storage(key(0)).active_logs(), []);
+        self.exec.sleep(2 * TIMEOUT).await;
+        assert_eq!(self.storage(key(0)).reader().active_logs(), []);
     }
 }
 
@@ -32,7 +32,7 @@ fn periodic_work_beside_a_busy_log_does_not_grow_with_the_quiet_logs() {
             let storage = machine.storage(key(0));
             for key in (3..logs).map(key) {
                 machine.create(key).await;
-                storage.configure(key, LogConf { retention_ms: Some(i64::MAX / 2), ..CONF });
+                storage.catalog().configure(key, LogConf { retention_ms: Some(i64::MAX / 2), ..CONF });
             }
             (3..logs).filter(|index| index % 4 > 0).for_each(|index| machine.append(key(index), 100));
             machine.wait_until_quiet().await;
@@ -59,7 +59,7 @@ fn new_settings_for_one_log_visit_no_other() {
         let storage = machine.storage(key(0));
         let before = storage.log_visits();
         for ms in (0..100).rev() {
-            storage.configure(key(0), LogConf { retention_ms: Some(ms), ..CONF });
+            storage.catalog().configure(key(0), LogConf { retention_ms: Some(ms), ..CONF });
             machine.exec.sleep(Duration::from_micros(20)).await;
         }
         assert!(storage.log_visits() - before < 400 * 20, "only periodic work visits all logs");
@@ -77,7 +77,7 @@ fn compaction_keeps_up_with_its_producer_although_no_time_is_spare() {
         }
         machine.start().await;
         machine.exec.saturate();
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         let policy = CompactionPolicy {
             min_dirty_millionths: 500_000,
             min_lag_ms: 0,
@@ -85,12 +85,14 @@ fn compaction_keeps_up_with_its_producer_although_no_time_is_spare() {
             delete_retention_ms: 0,
         };
         let storage = machine.storage(key(0));
-        storage.configure(key(0), LogConf { segment_bytes: SEGMENT_BYTES, compaction: Some(policy), ..CONF });
+        storage
+            .catalog()
+            .configure(key(0), LogConf { segment_bytes: SEGMENT_BYTES, compaction: Some(policy), ..CONF });
         for _ in 0..300 {
             let batch = BatchBuilder::new(Codec::None, 1).record(1, Some(b"key"), Some(&vec![0; 100_000]));
             machine.append_batch(key(0), 0, batch);
             machine.exec.sleep(Duration::from_millis(4)).await;
-            let bytes = storage.reader(key(0)).unwrap().size_bytes();
+            let bytes = storage.reader().size_bytes(key(0));
             assert!(bytes < 3 * SEGMENT_BYTES, "{bytes} bytes");
         }
     });
@@ -124,8 +126,8 @@ fn retention_and_compaction_reach_quiet_logs_when_their_time_comes() {
             max_lag_ms: i64::MAX,
             delete_retention_ms: 0,
         };
-        storage.configure(key(0), LogConf { retention_ms: Some(20_000), ..CONF });
-        storage.configure(key(1), LogConf { compaction: Some(policy), segment_bytes: 1, ..CONF });
+        storage.catalog().configure(key(0), LogConf { retention_ms: Some(20_000), ..CONF });
+        storage.catalog().configure(key(1), LogConf { compaction: Some(policy), segment_bytes: 1, ..CONF });
         let now_ms = machine.wall_ms();
         for key in [0, 1, 1].map(key) {
             machine.append_batch(
@@ -134,7 +136,7 @@ fn retention_and_compaction_reach_quiet_logs_when_their_time_comes() {
                 BatchBuilder::new(Codec::None, now_ms).record(now_ms, Some(b"k"), Some(b"v")),
             );
         }
-        let done = || (machine.look(key(0), |log| log.start), storage.reader(key(1)).unwrap().first_dirty());
+        let done = || (machine.look(key(0), |log| log.start), storage.reader().marks(key(1)).first_dirty);
         machine.wait_until_quiet().await;
         assert_eq!(done(), (0, 0));
         machine.exec.sleep(Duration::from_secs(14)).await;
@@ -147,11 +149,11 @@ fn a_read_from_the_disk_keeps_a_log_active_until_its_files_are_closed() {
     Machine::run(4, async |machine| {
         machine.start().await;
         machine.append_to_all(24).await;
-        machine.exec.sleep(20 * PATIENCE).await;
+        machine.exec.sleep(20 * TIMEOUT).await;
         machine.wait_until_quiet().await;
         machine.check_batches(key(0)).await;
-        machine.exec.sleep(5 * PATIENCE).await;
-        assert_eq!(machine.storage(key(0)).active_logs(), [key(0)]);
+        machine.exec.sleep(5 * TIMEOUT).await;
+        assert_eq!(machine.storage(key(0)).reader().active_logs(), [key(0)]);
         machine.wait_until_quiet().await;
     });
 }
@@ -171,7 +173,7 @@ async fn start_with_scattered_logs(machine: &Machine, logs: i32, batches: usize)
         machine.exec.sleep(MOMENT).await;
     }
     machine.begin_sorting();
-    machine.exec.sleep(PATIENCE).await;
+    machine.exec.sleep(TIMEOUT).await;
 }
 
 #[test]
@@ -210,7 +212,11 @@ fn the_size_of_a_topic_counts_active_and_quiet_logs() {
         machine.start_with_checks(false).await;
         let storage = machine.storage(key(0));
         let check = || {
-            let sum: u64 = (0..2).filter_map(|index| Some(storage.reader(key(index))?.size_bytes())).sum();
+            let sum: u64 = (0..2)
+                .map(key)
+                .filter(|it| storage.catalog().is_open(*it))
+                .map(|it| storage.reader().size_bytes(it))
+                .sum();
             let visits = storage.log_visits();
             assert_eq!((storage.topic_bytes(key(0).topic), storage.log_visits()), (sum, visits));
             assert!(sum > 0);

@@ -1,6 +1,6 @@
 //! The reads of the only replica fail for a while. No byte has changed, so nothing may be lost.
 
-use super::machine::{Machine, PATIENCE, key, keys};
+use super::machine::{Machine, TIMEOUT, key, keys};
 use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES};
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogOpening, OpenError, OpenRequest};
@@ -10,9 +10,9 @@ use std::time::Duration;
 impl Machine {
     /// Reads each open log once, as a fetch does.
     async fn fetch_all(&self) {
-        for key in keys().into_iter().filter(|key| self.storage(*key).reader(*key).is_some()) {
+        for key in keys().into_iter().filter(|key| self.storage(*key).catalog().is_open(*key)) {
             if let Err(error) = self.read(key, 0).await {
-                self.storage(key).note_damage(key, &error);
+                self.storage(key).reader().note_damage(key, &error);
             }
         }
     }
@@ -20,7 +20,7 @@ impl Machine {
     /// Lets the engines notice that reads work again, and checks all logs, also after a restart.
     async fn assert_healed(&self, failed_for: Duration) {
         for _ in 0..3 {
-            self.exec.sleep(PATIENCE + failed_for / 4).await;
+            self.exec.sleep(TIMEOUT + failed_for / 4).await;
             self.try_to_open().await;
         }
         self.assert_whole().await;
@@ -50,7 +50,7 @@ async fn run(machine: &Machine) {
             machine.crash(true)
         }
         // A start that can't read the manifest ends with an error.
-        if moment == 1 && (!part.is_empty() || time < PATIENCE) {
+        if moment == 1 && (!part.is_empty() || time < TIMEOUT) {
             machine.disk.fail_reads(part, time);
         }
         machine.start_engines().await;
@@ -61,7 +61,7 @@ async fn run(machine: &Machine) {
     machine.begin_sorting();
     if exec.chance(50) {
         // Erasing makes the sorter copy all that it can.
-        keys().into_iter().for_each(|key| machine.storage(key).erase(Some(1)));
+        keys().into_iter().for_each(|key| machine.storage(key).health().erase(Some(1)));
     }
     if exec.chance(50) {
         machine.fetch_all().await;
@@ -97,12 +97,12 @@ fn the_last_replica_in_sync_waits_for_the_end_of_its_journal() {
         machine.append_to_all(3).await;
         machine.crash(false);
         machine.model.is_alone.set(true);
-        machine.disk.fail_reads(".data", 4 * PATIENCE);
+        machine.disk.fail_reads(".data", 4 * TIMEOUT);
         machine.start_engines().await;
         let request = OpenRequest { is_only_copy: false, ..machine.request(key(0), LogOpening::Recover) };
-        assert_eq!(machine.storage(key(0)).open(request).await.err(), Some(OpenError::Repairing));
-        machine.exec.sleep(4 * PATIENCE).await;
-        machine.assert_healed(4 * PATIENCE).await;
+        assert_eq!(machine.storage(key(0)).catalog().open(request).await.err(), Some(OpenError::Repairing));
+        machine.exec.sleep(4 * TIMEOUT).await;
+        machine.assert_healed(4 * TIMEOUT).await;
     });
 }
 
@@ -120,12 +120,15 @@ fn what_the_operator_gives_up_stays_in_a_file() {
         machine.disk.make_unreadable(path, 4 * BLOCK_BYTES as u64..8 * BLOCK_BYTES as u64);
         machine.start_alone().await;
         assert!(machine.waits_for(path) && machine.give_up());
-        machine.exec.sleep(PATIENCE).await;
+        machine.exec.sleep(TIMEOUT).await;
         assert!(machine.check_batches(key(0)).await > 0);
-        machine.storage(key(0)).erase(Some(1));
-        machine.exec.sleep(PATIENCE).await;
+        machine.storage(key(0)).health().erase(Some(1));
+        machine.exec.sleep(TIMEOUT).await;
         let kept = machine.disk.files_with(&[2; SECTOR_BYTES]);
         assert_eq!(kept, machine.files(".lost"));
-        assert_eq!(machine.storage(key(0)).erase_progress().unwrap().kept, [kept[0].display().to_string()]);
+        assert_eq!(
+            machine.storage(key(0)).health().erase_progress().unwrap().kept,
+            [kept[0].display().to_string()]
+        );
     });
 }

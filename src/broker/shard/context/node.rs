@@ -7,7 +7,6 @@ use super::outbox::{Messages, Outbox};
 use super::tasks::PendingAnswers;
 use super::view::MetadataView;
 
-use futures_lite::future::or;
 use ringlog_audit::{AuditLog, Entry};
 use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::memory::{Pool, PoolKind, Pools};
@@ -292,15 +291,7 @@ impl NodeContext {
 
     /// Waits for an event, at most for `timeout`. Returns whether it happened.
     pub async fn within(&self, timeout: Duration, event: impl Future<Output = ()>) -> bool {
-        let happened = async {
-            event.await;
-            true
-        };
-        let late = async {
-            self.world().sleep(timeout).await;
-            false
-        };
-        or(happened, late).await
+        self.world().within(timeout, event).await
     }
 
     /// The name of a partition for log messages, such as `orders-3`. Operators don't know topic IDs.

@@ -20,7 +20,7 @@ use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_context::log_access::MirrorLog;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_storage::AppendRoom;
+use ringlog_storage::Backpressure;
 use ringlog_wire::Str;
 use ringlog_wire::batch::EndMarker;
 use ringlog_wire::generated::fetch_response::PartitionData;
@@ -68,7 +68,7 @@ impl Copier {
         node: &Rc<NodeContext>,
         mirror: &Mirror,
         logs: Rc<dyn MirrorLog>,
-        room: AppendRoom,
+        room: Backpressure,
     ) -> Rc<Self> {
         let (entries, busy, lookup_due, is_ended) = Default::default();
         let (name, source) = (mirror.name.clone(), (mirror.source.clone(), mirror.source_cluster.clone()));
@@ -179,7 +179,7 @@ impl Copier {
     }
 
     /// Finds the source's leaders of the partitions that lack one, and starts their links.
-    async fn lookup_task(self: Rc<Self>, mut source: Source, room: AppendRoom) {
+    async fn lookup_task(self: Rc<Self>, mut source: Source, room: Backpressure) {
         let world = self.node.world();
         while !self.is_ended.get() {
             let lacking =

@@ -49,7 +49,7 @@ use ringlog_shard_context::log_access::MirrorLog;
 use ringlog_shard_context::message::ToMirrors;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::AppendRoom;
+use ringlog_storage::Backpressure;
 use ringlog_wire::Str;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -66,7 +66,7 @@ const METRICS_PAUSE: Duration = Duration::from_secs(1);
 pub struct Mirrors {
     node: Rc<NodeContext>,
     logs: Rc<dyn MirrorLog>,
-    append_room: AppendRoom,
+    backpressure: Backpressure,
     copiers: RefCell<SortedMap<Str, Rc<Copier>>>,
     supervisors: RefCell<SortedMap<Str, Rc<Supervisor>>>,
     /// The mirrors that this broker supervises in the place of the first broker.
@@ -76,9 +76,9 @@ pub struct Mirrors {
 }
 
 impl Mirrors {
-    pub fn new(node: Rc<NodeContext>, logs: Rc<dyn MirrorLog>, append_room: AppendRoom) -> Rc<Self> {
+    pub fn new(node: Rc<NodeContext>, logs: Rc<dyn MirrorLog>, backpressure: Backpressure) -> Rc<Self> {
         let (copiers, supervisors, stands_in, duties_changed) = Default::default();
-        Rc::new(Mirrors { node, logs, append_room, copiers, supervisors, stands_in, duties_changed })
+        Rc::new(Mirrors { node, logs, backpressure, copiers, supervisors, stands_in, duties_changed })
     }
 
     pub fn start(self: &Rc<Self>) {
@@ -188,7 +188,7 @@ impl Mirrors {
         });
         obsolete.for_each(|(_, supervisor)| supervisor.end());
         for mirror in cluster.mirrors().filter(|_| !node.is_draining()) {
-            let start = || Copier::start(node, mirror, self.logs.clone(), self.append_room.clone());
+            let start = || Copier::start(node, mirror, self.logs.clone(), self.backpressure.clone());
             copiers.entry(mirror.name.clone()).or_insert_with(start).reconcile(&cluster);
             if supervises(&mirror.name) {
                 supervisors

@@ -10,7 +10,7 @@ use ringlog_base::{Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicP
 use ringlog_io::TimeSlice;
 use ringlog_mirror::{Batch, FetchSession, FetchSize, Problem, Step, Wanted};
 use ringlog_shard_context::message::ToMirrors;
-use ringlog_storage::AppendRoom;
+use ringlog_storage::Backpressure;
 use ringlog_wire::generated::FetchResponse;
 use ringlog_wire::generated::fetch_response::PartitionData;
 use std::rc::Rc;
@@ -70,7 +70,7 @@ pub(super) struct Link {
     copier: Rc<Copier>,
     source: Source,
     lane: Lane,
-    append_room: AppendRoom,
+    backpressure: Backpressure,
     session: FetchSession,
     size: FetchSize,
     /// The bytes that were fetched since a time.
@@ -78,10 +78,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn start(copier: Rc<Copier>, source: Source, lane: Lane, append_room: AppendRoom) {
+    pub(super) fn start(copier: Rc<Copier>, source: Source, lane: Lane, backpressure: Backpressure) {
         let (world, (session, size)) = (source.node().world().clone(), Default::default());
         world.spawn(
-            Link { copier, source, lane, append_room, session, size, traffic: (0, world.mono()) }.run(),
+            Link { copier, source, lane, backpressure, session, size, traffic: (0, world.mono()) }.run(),
         );
     }
 
@@ -188,7 +188,7 @@ impl Link {
         let (now, (bytes, since)) = (self.source.node().world().mono(), self.traffic);
         self.traffic = if bytes + received >= BUSY_BYTES { (0, now) } else { (bytes + received, since) };
         for lane in self.copier.spread(self.lane, busy) {
-            Link::start(self.copier.clone(), self.source.fork(), lane, self.append_room.clone());
+            Link::start(self.copier.clone(), self.source.fork(), lane, self.backpressure.clone());
         }
         if self.lane.index > 0 && now > self.traffic.1 + BUSY_TIME {
             self.copier.dissolve(self.lane);
@@ -258,7 +258,7 @@ impl Link {
         let place = || logs.copying(key).map(|log| (log.leader_epoch, log.end));
         while !batches.is_empty() {
             let before = place();
-            self.append_room.wait().await;
+            self.backpressure.wait().await;
             slice.yield_if_over(world).await;
             if before.is_none() || place() != before {
                 return;

@@ -25,7 +25,8 @@ use ringlog_shard_replicas::roles::{assign, is_last_replica, is_only_replica, is
 use ringlog_shard_replicas::tier::TierConf;
 use ringlog_shard_replicas::{Partition, Replicas, losses};
 use ringlog_storage::{
-    ClosingLogs, DataDir, FoundLogs, LogConf, LogOpening, OpenError, OpenRequest, OpenedLog,
+    Catalog, ClosingLogs, DataDir, FoundLogs, Health, LogConf, LogOpening, OpenError, OpenRequest, OpenedLog,
+    ShardStorage,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -37,6 +38,8 @@ const OPENED_AT_ONCE: usize = 64;
 
 /// Applies changes of the metadata, one at a time. Nothing else opens or closes replicas.
 pub(super) struct MetadataApplier {
+    catalog: Catalog,
+    health: Health,
     node: Rc<NodeContext>,
     replicas: Rc<Replicas>,
     damage: Rc<Damage>,
@@ -51,6 +54,7 @@ pub(super) struct MetadataApplier {
 impl MetadataApplier {
     pub(super) fn new(
         replicas: &Rc<Replicas>,
+        storage: &ShardStorage,
         damage: Rc<Damage>,
         shortage: Rc<Shortage>,
         producers: Rc<CopiedProducers>,
@@ -58,9 +62,11 @@ impl MetadataApplier {
     ) -> Rc<Self> {
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
         let (created, work) = (CreatedLogs::new(&node, dirs), DiskWork::new(node.clone()));
-        let offline = OfflineReplicas::new(&replicas, work.clone());
+        let offline = OfflineReplicas::new(&node, storage, work.clone());
         let stamps = Stamps::new(&node, dirs);
         Rc::new(MetadataApplier {
+            catalog: storage.catalog(),
+            health: storage.health(),
             created,
             stamps,
             node,
@@ -101,7 +107,7 @@ impl MetadataApplier {
             }
         }
         super::reversal::cut_logs(&self.replicas).await;
-        super::storage_requests::apply(&self.replicas);
+        super::storage_requests::apply(&self.node, &self.catalog, &self.health);
         self.node.with_outbox(|out| out.answer(from, ()));
     }
 
@@ -128,19 +134,19 @@ impl MetadataApplier {
         };
         let is_here = |key: &TopicPartition| is_replica(&self.node.view().read(), *key, self.node.id());
         let here: Vec<TopicPartition> = owned.iter().copied().filter(is_here).collect();
-        let (storage, outdated_dirs) = (self.replicas.storage(), self.stamps.read().await);
-        let found = storage.find_logs(outdated_dirs.clone()).await;
+        let (catalog, outdated_dirs) = (&self.catalog, self.stamps.read().await);
+        let found = catalog.find_logs(outdated_dirs.clone()).await;
         for (&key, others) in found.iter().flat_map(|found| &found.twins) {
             let conf = self.settings_of(key).filter(|_| is_here(&key)).map(|(_, conf, _)| conf);
-            twins::settle(&self.replicas, key, conf, others, &outdated_dirs).await;
+            twins::settle(&self.node, &self.catalog, key, conf, others, &outdated_dirs).await;
         }
         let marks = self.created.read().await;
         let (mut held, mut present) = self.offline.hold_back(owned, &marks, &outdated_dirs);
-        self.place(&[&present[..], &self.offline.doubted()].concat(), &|key| storage.former_home(key));
-        present.retain(|key| !storage.is_offline(*key));
+        self.place(&[&present[..], &self.offline.doubted()].concat(), &|key| catalog.former_home(key));
+        present.retain(|key| !catalog.is_offline(*key));
         self.open_all(present.iter().copied().collect(), LogOpening::Recover).await;
         // A log that waits for its directory isn't lost. If nothing can be listed, opening has reported the error.
-        let waiting = storage.missing_files();
+        let waiting = self.health.missing_files();
         present.retain(|key| !waiting.iter().any(|it| it.logs.contains_key(key)));
         let is_uncreated =
             |key: &TopicPartition| marks.is_new(*key) && self.replicas.with(*key, |_| ()).is_none();
@@ -153,7 +159,7 @@ impl MetadataApplier {
             .await;
         let moves = match found {
             Ok(FoundLogs { logs, moves, .. }) => {
-                set_strays_aside(&self.replicas, logs).await;
+                set_strays_aside(&self.node, &self.catalog, logs).await;
                 moves
             }
             Err(error) => {
@@ -161,9 +167,9 @@ impl MetadataApplier {
                 Vec::new()
             }
         };
-        storage.end_recovery();
+        catalog.end_recovery();
         for (key, dir) in moves.into_iter().filter(|(key, _)| self.replicas.all().contains_key(key)) {
-            _ = storage.move_log(key, dir);
+            _ = catalog.move_log(key, dir);
         }
         held.retain(|key| self.offline.admit(*key));
         self.create_all(held).await;
@@ -176,14 +182,13 @@ impl MetadataApplier {
     /// Chooses the directories of the logs that have none. `wish` may name one.
     fn place(&self, keys: &[TopicPartition], wish: &dyn Fn(TopicPartition) -> Option<usize>) {
         let view = self.node.view().read();
-        self.replicas.storage().place(keys, wish, &|dir| view.is_cordoned(self.node.id(), dir));
+        self.catalog.place(keys, wish, &|dir| view.is_cordoned(self.node.id(), dir));
     }
 
     fn by_dir(&self, keys: &[TopicPartition]) -> SortedMap<usize, Vec<TopicPartition>> {
         let mut groups: SortedMap<_, Vec<_>> = SortedMap::new();
-        keys.iter().for_each(|key| {
-            groups.entry(self.replicas.storage().home(*key).unwrap_or(0)).or_default().push(*key)
-        });
+        keys.iter()
+            .for_each(|key| groups.entry(self.catalog.home(*key).unwrap_or(0)).or_default().push(*key));
         groups
     }
 
@@ -193,7 +198,7 @@ impl MetadataApplier {
         keys: &[TopicPartition],
         work: impl AsyncFnOnce(&Rc<Self>) -> T + 'static,
     ) -> Option<T> {
-        let (applier, dir) = (self.clone(), self.replicas.storage().home(keys[0]).unwrap_or(0));
+        let (applier, dir) = (self.clone(), self.catalog.home(keys[0]).unwrap_or(0));
         let work: LocalBoxFuture<'static, T> = Box::pin(async move { work(&applier).await });
         let outcome = self.work.run(dir, keys, work).await;
         if outcome.is_none() {
@@ -251,7 +256,7 @@ impl MetadataApplier {
     ) -> bool {
         let Some(mut partition) = self.replicas.get_mut(key) else { return false };
         partition.set_rules(rules, tier);
-        self.replicas.storage().of(key).configure(key, conf);
+        self.catalog.configure(key, conf);
         true
     }
 
@@ -264,15 +269,13 @@ impl MetadataApplier {
             self.on_disk(&group, async move |it| it.open_all(own, LogOpening::Recover).await).await;
         }
         for &key in &keys {
-            self.replicas.storage().clear_remnants(key).await;
+            self.catalog.clear_remnants(key).await;
         }
         let (view, dirs) = (self.node.view(), &self.node.info().log_dirs);
         self.place(&keys, &|key| dirs.take_wish(&view.read().topic_by_id(key.topic)?.name, key.partition.0));
         let create_dirs = async |group: Vec<TopicPartition>| {
             let own = group.clone();
-            let create = async move |it: &Rc<Self>| {
-                it.replicas.storage().of(own[0]).create_dirs(own.into_iter()).await
-            };
+            let create = async move |it: &Rc<Self>| it.catalog.create_dirs(&own).await;
             self.on_disk(&group, create).await.flatten().map(|opening| (group, opening))
         };
         let groups = join_all(self.by_dir(&keys).into_values().map(create_dirs)).await;
@@ -302,17 +305,16 @@ impl MetadataApplier {
             return;
         }
         slice.yield_if_over(self.node.world()).await;
-        let (here, storage) =
-            (is_replica(&self.node.view().read(), key, self.node.id()), self.replicas.storage());
+        let (here, catalog) = (is_replica(&self.node.view().read(), key, self.node.id()), &self.catalog);
         let open = self.replicas.all().contains_key(&key);
         match (here, open) {
             _ if self.work.is_overdue(key) => {}
-            (true, _) if self.damage.must_be_refetched(key) && !storage.is_offline(key) => {
+            (true, _) if self.damage.must_be_refetched(key) && !catalog.is_offline(key) => {
                 self.on_disk(&[key], async move |it| it.refetch(key).await).await;
             }
-            (true, true) if storage.awaits_truncation(key) => {
+            (true, true) if catalog.awaits_truncation(key) => {
                 let assign_later = async move |it: &Rc<Self>| {
-                    it.replicas.storage().wait_for_truncation(key).await;
+                    it.replicas.writer().wait_for_truncation(key).await;
                     assign(&it.replicas, key);
                 };
                 if self.on_disk(&[key], assign_later).await.is_some() {
@@ -329,7 +331,7 @@ impl MetadataApplier {
                 assign(&self.replicas, key);
                 self.drop_replicas(vec![key]).await;
             }
-            (false, false) if storage.home(key).is_some() && !storage.is_offline(key) => {
+            (false, false) if catalog.home(key).is_some() && !catalog.is_offline(key) => {
                 self.drop_replicas(vec![key]).await
             }
             (false, false) => {}
@@ -400,12 +402,13 @@ impl MetadataApplier {
             is_only_copy: is_only_replica(&self.node, key),
             is_relied_on: is_relied_on(&self.node, key),
         };
-        let storage = self.replicas.storage().of_closed(key).await;
-        let mut opened = storage.open(request(opening)).await;
+        let catalog = &self.catalog;
+        catalog.wait_for_move(key).await;
+        let mut opened = catalog.open(request(opening)).await;
         if let Err(OpenError::Damaged(error)) = &opened
             && self.damage.replace_damaged_log(key, error).await
         {
-            opened = storage.open(request(LogOpening::Create)).await;
+            opened = catalog.open(request(LogOpening::Create)).await;
         }
         match opened {
             Ok(OpenedLog { state, status, has_lost_end }) => {
@@ -419,7 +422,7 @@ impl MetadataApplier {
                 // The settings may have changed while a disk hung.
                 let (rules, tier) = match self.work.is_overdue(key).then(|| self.settings_of(key)).flatten() {
                     Some((rules, conf, tier)) => {
-                        storage.configure(key, conf);
+                        catalog.configure(key, conf);
                         (rules, tier)
                     }
                     None => (rules, tier),
@@ -440,7 +443,7 @@ impl MetadataApplier {
     async fn drop_topic(self: &Rc<Self>, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
         let mut keys: SortedSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
-        keys.extend(self.replicas.storage().forget_topic(id));
+        keys.extend(self.catalog.forget_topic(id));
         keys.extend(self.offline.doubted().into_iter().filter(|key| key.topic == id));
         keys.retain(|key| !self.work.is_overdue(*key));
         self.drop_replicas(keys.into_iter().collect()).await;
@@ -451,14 +454,14 @@ impl MetadataApplier {
     /// Takes a damaged replica out of service, and fetches the partition again from its leader.
     async fn refetch(&self, key: TopicPartition) {
         self.close_with_all_records(key).await;
-        if set_damaged_aside(&self.replicas, key).await {
+        if set_damaged_aside(&self.node, &self.catalog, key).await {
             self.open(key, LogOpening::Create).await;
         }
     }
 
     /// Takes a replica out of service, after its directory has received the records that were only in the journal.
     async fn close_with_all_records(&self, key: TopicPartition) {
-        if !self.replicas.storage().flush(key).await {
+        if !self.replicas.writer().flush(key).await {
             let what = "a log is set aside without its newest records, which its files couldn't take in time";
             tracing::warn!(partition = %self.node.name_of(key), "{what}");
         }
@@ -471,12 +474,12 @@ impl MetadataApplier {
         let epoch = self
             .replicas
             .with(key, |it| it.replica().must_be_set_aside().then(|| it.replica().log().epoch()));
-        let Some(epoch) = epoch.flatten().filter(|_| !self.replicas.storage().is_offline(key)) else {
+        let Some(epoch) = epoch.flatten().filter(|_| !self.catalog.is_offline(key)) else {
             return;
         };
         let replace = async move |it: &Rc<Self>| {
             it.close_with_all_records(key).await;
-            if set_diverged_aside(&it.replicas, key, epoch).await {
+            if set_diverged_aside(&it.node, &it.catalog, key, epoch).await {
                 it.open(key, LogOpening::Create).await;
             }
         };
@@ -490,7 +493,7 @@ impl MetadataApplier {
         out.send_local(ToCoordinators::Resigned(keys.to_vec()));
         self.node.route(out);
         let mut out = self.node.outbox();
-        let closing = self.replicas.storage().close_logs(keys);
+        let closing = self.catalog.close_logs(keys);
         for &partition in keys {
             self.damage.forget(partition);
             out.send_local(ToReplication::SetLeader { partition, leader: None });
@@ -507,7 +510,7 @@ impl MetadataApplier {
             let delete = async move |it: &Rc<Self>| {
                 closing.wait().await;
                 for key in own {
-                    it.replicas.storage().delete(key).await;
+                    it.catalog.delete(key).await;
                 }
             };
             self.on_disk(&group, delete).await;

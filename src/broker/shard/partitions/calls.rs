@@ -13,11 +13,13 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
 use ringlog_shard_replicas::remote::RemoteLog;
 use ringlog_shard_replicas::{Needs, Partition, Replicas, Table};
+use ringlog_storage::{Catalog, ShardStorage};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 pub(super) struct PartitionCalls {
+    catalog: Catalog,
     replicas: Rc<Replicas>,
     appends: Rc<Appends>,
     lookups: Rc<Lookups>,
@@ -41,10 +43,17 @@ fn needs_of(op: &PartitionOp) -> Needs {
 }
 
 impl PartitionCalls {
-    pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
-        let (lookups, paused) = (Lookups::new(replicas, remote), PausedProducers::new(replicas));
-        let held = HeldShards::new(replicas.node(), replicas.storage().append_room());
+    pub(super) fn new(
+        replicas: &Rc<Replicas>,
+        storage: &ShardStorage,
+        appends: Rc<Appends>,
+        remote: Rc<dyn RemoteLog>,
+    ) -> Rc<Self> {
+        let (lookups, paused) =
+            (Lookups::new(replicas, remote), PausedProducers::new(replicas, storage.backpressure()));
+        let held = HeldShards::new(replicas.node(), storage.backpressure());
         Rc::new(PartitionCalls {
+            catalog: storage.catalog(),
             replicas: replicas.clone(),
             appends,
             lookups,
@@ -80,7 +89,7 @@ impl PartitionCalls {
                     self.perform(table, to, call, now_ms, pending);
                 }
             }
-            self.replicas.storage().commit();
+            self.replicas.writer().commit();
         });
         if !early.is_empty() {
             self.early.borrow_mut().push(Calls { from, seen, calls: early });
@@ -96,7 +105,7 @@ impl PartitionCalls {
 
     #[inline]
     fn gathering(&self, key: TopicPartition) -> Option<(Duration, usize)> {
-        let ((time, bytes), node) = (self.replicas.storage().of(key).gathering()?, self.replicas.node());
+        let ((time, bytes), node) = (self.replicas.writer().gathering(key)?, self.replicas.node());
         // No append may follow the last flush.
         (!node.is_draining()).then(|| (node.world().mono() + time, bytes))
     }
@@ -114,7 +123,7 @@ impl PartitionCalls {
         let (calls, now_ms) = (self.gathered.borrow_mut().take(), self.replicas.node().world().wall_ms());
         self.replicas.change(out, |table, pending| {
             calls.for_each(|(to, call)| self.perform(table, to, call, now_ms, pending));
-            self.replicas.storage().commit();
+            self.replicas.writer().commit();
         });
     }
 
@@ -142,14 +151,14 @@ impl PartitionCalls {
     }
 
     fn locate(&self, key: TopicPartition, move_to: Option<usize>) -> Result<PartitionReply, ErrorCode> {
-        let storage = self.replicas.storage();
-        if move_to.is_some_and(|dir| !storage.move_log(key, dir)) {
+        let catalog = &self.catalog;
+        if move_to.is_some_and(|dir| !catalog.move_log(key, dir)) {
             return Err(ErrorCode::KafkaStorageError);
         }
-        let dir = storage.home(key).ok_or(ErrorCode::KafkaStorageError)?;
+        let dir = catalog.home(key).ok_or(ErrorCode::KafkaStorageError)?;
         let current =
-            LogLocation { dir, size_bytes: self.replicas.reader(key).size_bytes(), offset_lag: None };
-        let future = storage.future_log(key).map(|it| LogLocation {
+            LogLocation { dir, size_bytes: self.replicas.reader().size_bytes(key), offset_lag: None };
+        let future = catalog.future_log(key).map(|it| LogLocation {
             dir: it.dir,
             size_bytes: it.size_bytes,
             offset_lag: Some(it.offset_lag),
@@ -162,8 +171,8 @@ impl PartitionCalls {
 
     /// A replica that can't be opened still belongs to a directory, which must not look empty.
     fn locate_closed(&self, key: TopicPartition, error: ErrorCode) -> PartitionReply {
-        let (storage, dirs) = (self.replicas.storage(), &self.replicas.node().info().log_dirs);
-        let home = storage.home(key).filter(|dir| dirs.are_several() && dirs.all()[*dir].failure().is_none());
+        let (catalog, dirs) = (&self.catalog, &self.replicas.node().info().log_dirs);
+        let home = catalog.home(key).filter(|dir| dirs.are_several() && dirs.all()[*dir].failure().is_none());
         let logs = home.map(|dir| LogLocation { dir, size_bytes: 0, offset_lag: None });
         PartitionReply::Located { error, logs: logs.into_iter().collect() }
     }

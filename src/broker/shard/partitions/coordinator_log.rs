@@ -78,7 +78,7 @@ impl CoordinatorLog for CoordinatorLogs {
             end = self.append_batch(key, &batch.build(), author, now_ms)?;
             rest = others;
         }
-        self.replicas.storage().commit();
+        self.replicas.writer().commit();
         Ok(end)
     }
 
@@ -166,7 +166,7 @@ impl CoordinatorLogs {
         let Some(append) = effects.append.take() else {
             return Err(reply.map_or(ErrorCode::UnknownServerError, |(_, produced)| produced.error));
         };
-        let copied = self.replicas.appender(key).append(batch, &meta, append, now_ms);
+        let copied = self.replicas.writer().append(key, batch, &meta, append, now_ms);
         self.replicas.node().metrics().count_append(batch.len(), copied);
         if effects.high_watermark_advanced || !effects.wakes.is_empty() {
             self.deliver_later(key, effects);

@@ -12,7 +12,7 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_replicas::bootstrap::follows_tier_instead;
 use ringlog_shard_replicas::effects::PendingEffects;
 use ringlog_shard_replicas::{Partition, Replicas};
-use ringlog_storage::{Appender, LogState};
+use ringlog_storage::LogState;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::ops::Range;
 use std::rc::Rc;
@@ -80,7 +80,7 @@ pub(super) fn copy(
     refusals.iter().for_each(|refusal| take_refusal(replicas, refusal, out));
     if copied.bytes > 0 {
         node.metrics().count_copied_bytes(copied.bytes);
-        replicas.storage().commit();
+        replicas.writer().commit();
     }
     copied
 }
@@ -107,12 +107,10 @@ pub(super) async fn report_when_flushed(
             })
         })
     };
-    let (node, storage) = (replicas.node(), replicas.storage());
-    if !reports_flushes(&replicas) || !node.within(FLUSH_TIMEOUT, storage.wait_for_commits(&flushed)).await {
+    let (node, writer) = (replicas.node(), replicas.writer());
+    if !reports_flushes(&replicas) || !node.within(FLUSH_TIMEOUT, writer.commits().until(&flushed)).await {
         // Wait for room in the append buffer, or a follower with a slow disk would fill its memory with records.
-        storage
-            .wait_for_commits(|| flushed() || ends.iter().all(|(key, _)| storage.of(*key).room() > 0))
-            .await;
+        writer.commits().until(|| flushed() || ends.iter().all(|(key, _)| writer.room(*key) > 0)).await;
     }
     let moved: Vec<_> = ends.iter().map(|(key, _)| *key).collect();
     let result = CopyResult { positions: fetch_positions(&replicas, &moved), moved, failed };
@@ -121,11 +119,11 @@ pub(super) async fn report_when_flushed(
 
 /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
 pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
-    let (mut moved_starts, are_several) = (Vec::new(), replicas.node().info().log_dirs.are_several());
+    let mut moved_starts = Vec::new();
     let position = |&key: &TopicPartition| {
         let mut partition = replicas.get_mut(key).filter(|it| it.state() == LogState::Online)?;
         let mut position = partition.replica().fetch_position()?;
-        let (start, durable_start) = (position.log_start, replicas.reader(key).durable_start());
+        let (start, durable_start) = (position.log_start, replicas.reader().marks(key).durable_start);
         let is_unflushed = reports_flushes(replicas) && start > durable_start;
         if is_unflushed && partition.await_start(start) {
             moved_starts.push((key, start));
@@ -136,7 +134,7 @@ pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) 
         }
         let (high_watermark, may_begin) =
             (partition.replica().log().high_watermark(), !is_moving || start < position.offset);
-        let dir = if are_several { replicas.storage().home(key)? } else { 0 };
+        let dir = replicas.reader().dir_of(key)?;
         Some(ReplicaPosition { partition: key, position, high_watermark, may_begin, dir })
     };
     let mut positions = Vec::with_capacity(keys.len());
@@ -149,7 +147,7 @@ pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) 
 
 /// Makes log start offsets durable, and then has them reported to the leader.
 async fn report_when_durable(replicas: Rc<Replicas>, starts: Vec<(TopicPartition, Offset)>) {
-    let durable = |&(key, start): &_| replicas.storage().wait_for_durable_start(key, start, FLUSH_TIMEOUT);
+    let durable = |&(key, start): &_| replicas.writer().wait_for_durable_start(key, start, FLUSH_TIMEOUT);
     join_all(starts.iter().map(durable)).await;
     for &(key, start) in &starts {
         replicas.get_mut(key).into_iter().for_each(|mut partition| partition.settle_start(start));
@@ -190,9 +188,7 @@ fn take_records(
         (replicas.node(), joined(records), partition.replica().log().log_start());
     let (appended, restart_at) = match records.is_empty() {
         true => (Ok(0), None),
-        false => {
-            append_batches(partition, replicas.appender(key), &records, log_start..high_watermark, now_ms)
-        }
+        false => append_batches(partition, replicas, &records, log_start..high_watermark, now_ms),
     };
     match restart_at {
         Some(at) => copied.restarts.push((key, at)),
@@ -201,7 +197,7 @@ fn take_records(
     let (log, bytes) = (partition.replica().log(), appended.unwrap_or(0));
     let has_new_start = log.log_start() != earlier_start;
     if has_new_start && restart_at.is_none() {
-        replicas.storage().of(key).set_log_start(key, log.log_start());
+        replicas.writer().set_log_start(key, log.log_start());
     }
     if has_new_start || !records.is_empty() {
         copied.ends.push((key, if bytes > 0 { log.log_end() } else { Offset::MIN }));
@@ -222,12 +218,12 @@ fn take_records(
 /// if the first batch is damaged. Also returns the offset from which the log has to be fetched again, if it has to.
 fn append_batches(
     partition: &mut Partition,
-    mut log: Appender<'_>,
+    replicas: &Replicas,
     records: &Bytes,
     leaders_committed: Range<Offset>,
     now_ms: i64,
 ) -> (Result<usize, ErrorCode>, Option<Offset>) {
-    let (mut at, mut damaged, mut restart_at) = (0, false, None);
+    let (key, mut at, mut damaged, mut restart_at) = (partition.key(), 0, false, None);
     while let Some(meta) = records.get(at..).and_then(BatchMeta::read) {
         let Some(batch) = records.get(at..at + meta.bytes) else { break };
         if meta.magic != 2 || !meta.crc_fits(batch) {
@@ -237,10 +233,10 @@ fn append_batches(
         if partition.replica().log().is_empty_and_begins_inside(&meta) {
             // The leader's log starts within this batch.
             partition.step_alone(ReplicaEvent::Restarted { at: meta.base_offset });
-            log.start_at(meta.base_offset, now_ms);
+            replicas.writer().start_at(key, meta.base_offset, now_ms);
         }
         if partition.replica().log().is_behind_compaction(&meta, leaders_committed.end) {
-            let newest_ms = log.largest_timestamp();
+            let newest_ms = replicas.reader().largest_timestamp(key);
             let event =
                 ReplicaEvent::CompactedAhead { newest_ms, log_start: leaders_committed.start, now_ms };
             restart_at = partition.step_alone(event).restart_at.or(restart_at);
@@ -249,7 +245,7 @@ fn append_batches(
         if partition.step_alone(ReplicaEvent::Copied { meta, marker, now_ms }).append.is_none() {
             break;
         }
-        log.append_copy(batch, &meta, now_ms);
+        replicas.writer().append_copy(key, batch, &meta, now_ms);
         at += meta.bytes;
     }
     (if damaged && at == 0 { Err(ErrorCode::CorruptMessage) } else { Ok(at) }, restart_at)

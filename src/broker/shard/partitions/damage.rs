@@ -13,7 +13,7 @@ use ringlog_shard_context::message::ToMetadata;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_shard_replicas::roles::{is_last_replica, is_relied_on};
-use ringlog_storage::{DamagedLog, LogState, RepairError, StorageError};
+use ringlog_storage::{Catalog, DamagedLog, Health, LogState, RepairError, ShardStorage, StorageError};
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
@@ -38,6 +38,8 @@ pub struct LogDamage {
 }
 
 pub(super) struct Damage {
+    catalog: Catalog,
+    health: Health,
     node: Rc<NodeContext>,
     replicas: Rc<Replicas>,
     /// Logs that are damaged beyond repair, and have to be fetched again as a whole.
@@ -47,9 +49,11 @@ pub(super) struct Damage {
 }
 
 impl Damage {
-    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
+    pub(super) fn new(replicas: &Rc<Replicas>, storage: &ShardStorage) -> Rc<Self> {
         let (beyond_repair, reporting) = Default::default();
         Rc::new(Damage {
+            catalog: storage.catalog(),
+            health: storage.health(),
             node: replicas.node().clone(),
             replicas: replicas.clone(),
             beyond_repair,
@@ -64,7 +68,7 @@ impl Damage {
 
     /// The logs that are damaged or have lost records.
     pub(super) fn logs(&self) -> Vec<LogDamage> {
-        let mut logs = self.replicas.storage().damaged_logs();
+        let mut logs = self.health.damaged_logs();
         for key in self.beyond_repair.borrow().iter() {
             logs.entry(*key).or_default().is_damaged = true;
         }
@@ -85,7 +89,7 @@ impl Damage {
         self.node
             .metrics()
             .logs_missing_files
-            .set(self.replicas.storage().missing_files().iter().map(|it| it.logs.len()).sum());
+            .set(self.health.missing_files().iter().map(|it| it.logs.len()).sum());
         self.node.metrics().set_damage_state(damaged, usize::try_from(lost).unwrap_or(usize::MAX));
     }
 
@@ -101,8 +105,7 @@ impl Damage {
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
-                let is_needed =
-                    self.replicas.leads(key).is_some() || self.replicas.storage().of(key).is_unopened(key);
+                let is_needed = self.replicas.leads(key).is_some() || self.health.is_unopened(key);
                 // Clients are better served by an undamaged replica.
                 if is_needed && is_relied_on(&self.node, key) && !is_last_replica(&self.node, key) {
                     self.report_damage(key);
@@ -138,7 +141,7 @@ impl Damage {
             }
             return false;
         }
-        set_damaged_aside(&self.replicas, key).await
+        set_damaged_aside(&self.node, &self.catalog, key).await
     }
 
     /// Whether a replica is damaged beyond repair and the cluster doesn't rely on it any more.
@@ -157,8 +160,8 @@ impl Damage {
             }
             return;
         }
-        if self.replicas.storage().of(key).is_unopened(key) {
-            self.replicas.storage().of(key).cancel_repair(key);
+        if self.health.is_unopened(key) {
+            self.health.cancel_repair(key);
             self.beyond_repair.borrow_mut().insert(key);
         }
         self.request_reopen(key);

@@ -5,18 +5,18 @@ use ringlog_base::{ShardId, SortedSet};
 use ringlog_shard_context::message::ToRequests;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::AppendRoom;
+use ringlog_storage::Backpressure;
 use std::cell::RefCell;
 use std::rc::Rc;
 
 pub(super) struct HeldShards {
     node: Rc<NodeContext>,
-    room: AppendRoom,
+    room: Backpressure,
     held: RefCell<SortedSet<ShardId>>,
 }
 
 impl HeldShards {
-    pub(super) fn new(node: &Rc<NodeContext>, room: AppendRoom) -> Rc<Self> {
+    pub(super) fn new(node: &Rc<NodeContext>, room: Backpressure) -> Rc<Self> {
         Rc::new(HeldShards { node: node.clone(), room, held: RefCell::default() })
     }
 

@@ -4,7 +4,7 @@
 //! unless they lie side by side. Under full load the disk has no time to sort them afterwards, so they are sorted beforehand.
 
 use ringlog_base::{Call, ReplyTo, SortedMap, TopicPartition};
-use ringlog_log::sweep::LARGE_PIECE_BYTES;
+use ringlog_log::read_ahead::LARGE_FRAGMENT_BYTES;
 use ringlog_replica::call::{PartitionCall, PartitionOp};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Gathered {
     ) -> Option<PartitionCall> {
         let bytes = if let PartitionOp::Produce(op) = &call.op { op.batch.len() } else { 0 };
         if !self.calls.contains_key(&call.partition) {
-            let is_small = (1..LARGE_PIECE_BYTES as usize).contains(&bytes);
+            let is_small = (1..LARGE_FRAGMENT_BYTES as usize).contains(&bytes);
             let Some(allowed) = is_small.then(allowance).flatten() else { return Some(call) };
             if self.calls.is_empty() {
                 (self.until, self.room) = allowed;

@@ -91,6 +91,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// The replicas of this shard.
 pub struct Partitions {
     node: Rc<NodeContext>,
+    storage: ShardStorage,
     replicas: Rc<Replicas>,
     calls: Rc<PartitionCalls>,
     appends: Rc<Appends>,
@@ -106,19 +107,27 @@ pub struct Partitions {
 impl Partitions {
     pub fn new(
         replicas: Rc<Replicas>,
+        storage: ShardStorage,
         remote: Rc<dyn RemoteLog>,
         dirs: &Rc<[DataDir]>,
         node_metrics: Arc<NodeMetrics>,
     ) -> Rc<Self> {
         let (node, reader) = (replicas.node().clone(), Reader::new(&replicas, remote.clone()));
         let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, reader.clone()));
-        let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
-        let calls = PartitionCalls::new(&replicas, appends.clone(), remote);
+        let (damage, shortage) = (Damage::new(&replicas, &storage), Shortage::new(&replicas, &storage));
+        let calls = PartitionCalls::new(&replicas, &storage, appends.clone(), remote);
         let copied_producers = CopiedProducers::new(&replicas);
-        let applier =
-            MetadataApplier::new(&replicas, damage.clone(), shortage.clone(), copied_producers.clone(), dirs);
+        let applier = MetadataApplier::new(
+            &replicas,
+            &storage,
+            damage.clone(),
+            shortage.clone(),
+            copied_producers.clone(),
+            dirs,
+        );
         Rc::new(Partitions {
             node,
+            storage,
             replicas,
             calls,
             appends,
@@ -150,7 +159,7 @@ impl Partitions {
 
     /// The storage engines that hold the logs.
     pub fn storage(&self) -> &ShardStorage {
-        self.replicas.storage()
+        &self.storage
     }
 
     /// The argument for the functions of `reports`.
@@ -164,7 +173,7 @@ impl Partitions {
 
     /// The missing files, the offline replicas, and the progress of erasing.
     pub fn storage_conditions(&self) -> Vec<Condition> {
-        let mut found = storage_requests::conditions(&self.replicas);
+        let mut found = storage_requests::conditions(&self.node, &self.storage.health());
         found.extend(self.applier.offline().condition());
         found
     }
@@ -182,6 +191,7 @@ impl Partitions {
 
     pub fn mirror_log(&self) -> Rc<dyn MirrorLog> {
         Rc::new(mirror_log::MirrorLogs {
+            health: self.storage.health(),
             replicas: self.replicas.clone(),
             producers: self.copied_producers.clone(),
         })
@@ -220,7 +230,8 @@ impl Partitions {
                 world.spawn(copy::report_when_flushed(replicas.clone(), session, copied));
             }
             ToPartitions::ReadRange { from, read } => {
-                world.spawn(repair::answer_range_read(replicas.clone(), self.reader.clone(), from, read));
+                let (reader, health) = (self.reader.clone(), self.storage.health());
+                world.spawn(repair::answer_range_read(replicas.clone(), reader, health, from, read));
             }
             ToPartitions::FollowerWaits(follower) => replicas.note_waiting(follower),
             ToPartitions::IsrDecided(decisions) => roles::take_isr_decisions(replicas, decisions, out),

@@ -4,12 +4,13 @@
 use super::copied_producers::CopiedProducers;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_log::producers::ProducerInfo;
+use ringlog_log::state::PriorState;
 use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_replica::ReplicaEvent;
 use ringlog_shard_context::log_access::MirrorLog;
 use ringlog_shard_replicas::{Replicas, move_log_start, tier};
-use ringlog_storage::{LogState, Truncation};
+use ringlog_storage::{Health, LogState, Truncation};
 use ringlog_wire::batch::EndMarker;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ const WAITING_BYTES_MAX: u64 = 128 << 20;
 
 /// The partitions of a shard, as its mirrors use them.
 pub(super) struct MirrorLogs {
+    pub(super) health: Health,
     pub(super) replicas: Rc<Replicas>,
     pub(super) producers: Rc<CopiedProducers>,
 }
@@ -72,19 +74,20 @@ impl MirrorLog for MirrorLogs {
             it.replica().is_copying_source() && it.state() == LogState::Online && !is_skipping
         })?;
         // An append after the last flush would turn a clean shutdown into an unclean one.
-        let is_ready =
-            is_open && !self.replicas.reader(key).is_truncating() && !self.replicas.node().is_draining();
+        let is_ready = is_open
+            && !self.replicas.reader().marks(key).is_truncating
+            && !self.replicas.node().is_draining();
         self.led(key).filter(|_| is_ready)
     }
 
     fn has_room(&self, key: TopicPartition) -> bool {
         // The link itself waits for an only disk, so that its next fetch overlaps with the writes.
-        !self.replicas.node().info().log_dirs.are_several() || self.replicas.storage().of(key).room() > 0
+        !self.replicas.node().info().log_dirs.are_several() || self.replicas.writer().room(key) > 0
     }
 
     fn awaits_uploads(&self, key: TopicPartition) -> bool {
         self.replicas.with(key, |it| it.tier().waiting_bytes).is_some_and(|bytes| {
-            let conf = self.replicas.reader(key).conf().clone();
+            let conf = self.replicas.reader().conf(key);
             let keeps_less = conf.copy.is_some_and(|total| {
                 (total.retention_ms, total.retention_bytes) != (conf.retention_ms, conf.retention_bytes)
             });
@@ -95,12 +98,13 @@ impl MirrorLog for MirrorLogs {
     }
 
     fn is_uncompactable(&self, key: TopicPartition) -> bool {
-        self.replicas.storage().of(key).is_uncompactable(key)
+        self.health.is_uncompactable(key)
     }
 
     fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline> {
         let LocalLog { leader_epoch, end, .. } = self.led(key)?;
-        let (newest_ms, was_compacted) = (self.newest_ms(key), self.replicas.reader(key).first_dirty() > 0);
+        let (newest_ms, was_compacted) =
+            (self.newest_ms(key), self.replicas.reader().marks(key).first_dirty > 0);
         let uploaded_end = self.replicas.node().view().read().tier().head(key).map_or(0, |head| head.end());
         self.replicas.with(key, |it| LogOutline {
             partition: key,
@@ -115,7 +119,7 @@ impl MirrorLog for MirrorLogs {
     }
 
     fn newest_ms(&self, key: TopicPartition) -> i64 {
-        self.replicas.appender(key).largest_timestamp()
+        self.replicas.reader().largest_timestamp(key)
     }
 
     fn open_transactions(&self, key: TopicPartition, most: usize) -> Vec<ProducerInfo> {
@@ -137,11 +141,11 @@ impl MirrorLog for MirrorLogs {
                 for Batch { meta, bytes } in batches {
                     let event = ReplicaEvent::Copied { meta: *meta, marker: EndMarker::read(bytes), now_ms };
                     partition.offer(event, bytes, pending).expect("the caller has checked the batches");
-                    self.replicas.appender(key).append_copy(bytes, meta, now_ms);
+                    self.replicas.writer().append_copy(key, bytes, meta, now_ms);
                     partition.count_produced(meta);
                     node.metrics().mirrored_bytes_total.add(bytes.len() as u64);
                 }
-                self.replicas.storage().commit();
+                self.replicas.writer().commit();
             })
         });
     }
@@ -151,7 +155,7 @@ impl MirrorLog for MirrorLogs {
         if self.has_tier_before(key, at) {
             return self.request_start(key, at);
         }
-        self.replicas.storage().truncate(key, Truncation::Restart(at));
+        self.replicas.writer().truncate(key, Truncation::Restart(at), PriorState::default());
     }
 
     fn move_start(&self, key: TopicPartition, towards: Offset) {
@@ -167,6 +171,6 @@ impl MirrorLog for MirrorLogs {
             let partition = table.get_mut(key).expect("the caller has found the log");
             move_log_start(&self.replicas, partition, target, pending);
         });
-        self.replicas.storage().of(key).free_deleted_segments(key);
+        self.replicas.writer().free_deleted_segments(key);
     }
 }

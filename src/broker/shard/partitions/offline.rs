@@ -13,15 +13,16 @@ use ringlog_cluster::{Command, PartitionEntry, ReplicaHealth, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_shard_replicas::Replicas;
 use ringlog_shard_replicas::roles::{is_only_replica, is_relied_on};
-use ringlog_storage::RETRY_PAUSE;
+use ringlog_storage::{Catalog, Health, RETRY_PAUSE, ShardStorage};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 pub(super) struct OfflineReplicas {
+    catalog: Catalog,
+    health: Health,
     node: Rc<NodeContext>,
-    replicas: Rc<Replicas>,
+
     work: Rc<DiskWork>,
     /// The replicas whose logs no directory had at the start, although they may have existed.
     homeless: RefCell<SortedMap<TopicPartition, ReplicaHealth>>,
@@ -39,12 +40,13 @@ pub(super) struct OfflineReplicas {
 }
 
 impl OfflineReplicas {
-    pub(super) fn new(replicas: &Rc<Replicas>, work: Rc<DiskWork>) -> Rc<Self> {
+    pub(super) fn new(node: &Rc<NodeContext>, storage: &ShardStorage, work: Rc<DiskWork>) -> Rc<Self> {
         let (homeless, doubted, barred, offline, unreported, is_reporting, reported) = Default::default();
-        let (node, replicas) = (replicas.node().clone(), replicas.clone());
+
         Rc::new(OfflineReplicas {
-            node,
-            replicas,
+            catalog: storage.catalog(),
+            health: storage.health(),
+            node: node.clone(),
             work,
             homeless,
             doubted,
@@ -63,19 +65,19 @@ impl OfflineReplicas {
         marks: &FoundMarks,
         outdated_dirs: &[usize],
     ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
-        let (node, storage) = (&self.node, self.replicas.storage());
+        let (node, catalog) = (&self.node, &self.catalog);
         let (mut homeless, mut doubted, mut present) = (Vec::new(), Vec::new(), Vec::new());
         for key in owned {
-            let is_elsewhere = storage.home(key).is_none() && self.may_be_elsewhere(key, marks);
+            let is_elsewhere = catalog.home(key).is_none() && self.may_be_elsewhere(key, marks);
             // Otherwise the offline directory could return with an older log while the new one is missing in turn, and the
             // older log would lead.
             if is_elsewhere && node.info().log_dirs.is_any_offline() {
                 self.barred.borrow_mut().insert(key);
             }
-            let is_old = || match storage.home(key) {
-                Some(home) => outdated_dirs.contains(&home) && !storage.is_offline(key),
+            let is_old = || match catalog.home(key) {
+                Some(home) => outdated_dirs.contains(&home) && !catalog.is_offline(key),
                 // The storage engine lets an only replica wait for its folder.
-                None => storage.former_home(key).is_some() && !is_only_replica(node, key),
+                None => catalog.former_home(key).is_some() && !is_only_replica(node, key),
             };
             match () {
                 () if !is_replica(&node.view().read(), key, node.id()) => {}
@@ -97,7 +99,7 @@ impl OfflineReplicas {
         let is_latest = view.broker(me).is_some_and(|it| it.is_standalone() || it.resumed_epoch.is_some());
         let is_needed = is_relied_on(&self.node, key) || entry.replicas == [me];
         let is_new = !entry.offline.contains(&me) && !dirs.may_be_outdated() && marks.is_new(key);
-        let has_vanished = is_needed && self.replicas.storage().former_home(key).is_none();
+        let has_vanished = is_needed && self.catalog.former_home(key).is_none();
         dirs.may_lack_logs() && !is_new || has_vanished && !(is_new && is_latest)
     }
 
@@ -181,20 +183,20 @@ impl OfflineReplicas {
     }
 
     fn health(&self, key: TopicPartition) -> ReplicaHealth {
-        let storage = self.replicas.storage();
-        let is_offline = storage.is_offline(key) || self.work.is_overdue(key);
+        let catalog = &self.catalog;
+        let is_offline = catalog.is_offline(key) || self.work.is_overdue(key);
         let otherwise = if is_offline { ReplicaHealth::Offline } else { ReplicaHealth::Online };
         self.homeless.borrow().get(&key).copied().unwrap_or(otherwise)
     }
 
     fn lacks_disk(&self, key: TopicPartition) -> bool {
-        self.homeless.borrow().contains_key(&key) || self.replicas.storage().is_offline(key)
+        self.homeless.borrow().contains_key(&key) || self.catalog.is_offline(key)
     }
 
     /// What the active controller has to learn about a replica, if anything.
     fn news(&self, key: TopicPartition) -> Option<ReplicaHealth> {
         // A broker without any directory is fenced, and ends.
-        if self.replicas.storage().has_failed() {
+        if self.health.has_failed() {
             return None;
         }
         let (view, me) = (self.node.view().read(), self.node.id());

@@ -8,7 +8,7 @@ use ringlog_replica::{AnsweredBy, Writer};
 use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
 use ringlog_shard_replicas::remote::RemoteLog;
 use ringlog_shard_replicas::{Partition, Replicas, move_log_start, tier};
-use ringlog_storage::{StorageError, TimestampAndOffset, TimestampPlan};
+use ringlog_storage::{StorageError, TimestampAndOffset, TimestampLookup};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(super) struct Query {
 struct Lookup {
     key: TopicPartition,
     to: ReplyTo,
-    plan: TimestampPlan,
+    plan: TimestampLookup,
 }
 
 /// The queued ListOffsets timestamp searches.
@@ -109,15 +109,11 @@ impl Lookups {
                 let next = partition.tier().conf.map(|_| head.map_or(log.earliest(), |it| it.end()));
                 return at(next.filter(|next| *next < log.log_end()));
             }
-            MAX_TIMESTAMP if remote_timestamp >= self.replicas.reader(key).largest_timestamp().max(0) => {
+            MAX_TIMESTAMP if remote_timestamp >= self.replicas.reader().largest_timestamp(key).max(0) => {
                 remote_timestamp
             }
             MAX_TIMESTAMP => {
-                return self.look_up(Lookup {
-                    key,
-                    to,
-                    plan: self.replicas.reader(key).plan_max_timestamp(upto),
-                });
+                return self.look_up(Lookup { key, to, plan: self.find_newest(key, upto) });
             }
             timestamp if timestamp >= 0 => timestamp,
             _ => return Err(ErrorCode::UnsupportedVersion),
@@ -143,11 +139,9 @@ impl Lookups {
             this.replicas.change_in_task(|table, pending| {
                 let outcome = match (outcome, table.get_mut(key)) {
                     // DeleteRecords has removed the record with the largest timestamp.
-                    (Ok(None), Some(_)) if is_largest => this.look_up(Lookup {
-                        key,
-                        to,
-                        plan: this.replicas.reader(key).plan_max_timestamp(upto),
-                    }),
+                    (Ok(None), Some(_)) if is_largest => {
+                        this.look_up(Lookup { key, to, plan: this.find_newest(key, upto) })
+                    }
                     (Ok(None), Some(partition)) => this.search_local(partition, to, timestamp, upto),
                     (Ok(None), None) => Err(ErrorCode::NotLeaderOrFollower),
                     (Ok(record), _) => Ok(Some(this.looked_up(key, Ok(record)))),
@@ -168,8 +162,16 @@ impl Lookups {
     ) -> CallOutcome {
         let (key, log) = (partition.key(), partition.replica().log());
         let plan =
-            self.replicas.reader(key).plan_timestamp(timestamp, log.log_start().max(log.earliest()), upto);
+            self.replicas.reader().find_timestamp(key, timestamp, log.log_start().max(log.earliest())..upto);
         self.look_up(Lookup { key, to, plan })
+    }
+
+    /// Searches for the first record with the log's largest timestamp.
+    fn find_newest(&self, key: TopicPartition, upto: Offset) -> TimestampLookup {
+        match self.replicas.reader().largest_timestamp(key) {
+            i64::MIN => Box::pin(std::future::ready(Ok(None))),
+            timestamp => self.replicas.reader().find_timestamp(key, timestamp, 0..upto),
+        }
     }
 
     /// Queues a search. Only a few searches run at a time, because clients' batches determine how much memory and time
@@ -190,7 +192,7 @@ impl Lookups {
                 found(timestamp, offset, leader_epoch)
             }
             Err(error) => {
-                self.replicas.storage().of(key).note_damage(key, &error);
+                self.replicas.reader().note_damage(key, &error);
                 if let Some(suppressed) = self.replicas.node().may_log("look-up") {
                     let name = self.replicas.node().name_of(key);
                     tracing::error!(partition = %name, %error, suppressed, "a timestamp look-up failed");
@@ -207,7 +209,7 @@ impl Lookups {
         loop {
             slice.yield_if_over(node.world()).await;
             let Some(Lookup { key, to, plan }) = self.queue.pop() else { return };
-            let reply = self.looked_up(key, plan.run(node.world(), node.work_memory()).await);
+            let reply = self.looked_up(key, plan.await);
             self.replicas.change_in_task(|_, pending| pending.reply(to, reply));
         }
     }
@@ -254,7 +256,7 @@ pub(super) fn delete_records(
         }
         let (error, low_watermark) = wait_until_deleted(&replicas, key, target, deadline).await;
         replicas.change_in_task(|_, pending| pending.reply(to, deleted(error, low_watermark)));
-        replicas.storage().of(key).free_deleted_segments(key);
+        replicas.writer().free_deleted_segments(key);
     });
     Ok(None)
 }
@@ -267,7 +269,7 @@ async fn move_log_start_when_flushed(
 ) {
     let epoch = replicas.leads(key);
     let flushed = || replicas.with(key, |it| it.replica().log().durable() >= target).unwrap_or(true);
-    replicas.node().within(timeout, replicas.storage().wait_for_commits(flushed)).await;
+    replicas.node().within(timeout, replicas.writer().commits().until(flushed)).await;
     if epoch.is_some() && replicas.leads(key) == epoch {
         replicas.change_in_task(|table, pending| {
             table.get_mut(key).map(|it| move_log_start(replicas, it, target, pending))
@@ -287,7 +289,7 @@ async fn wait_until_deleted(
     let low_watermark =
         || replicas.with(key, |it| it.replica().is_leading().then(|| it.replica().low_watermark()))?;
     let is_over = || low_watermark().is_none_or(|low| low >= target);
-    let here = replicas.storage().wait_for_durable_start(key, target, timeout).await;
+    let here = replicas.writer().wait_for_durable_start(key, target, timeout).await;
     let left = deadline.saturating_sub(world.mono());
     let moved = replicas.until(is_over);
     let done = here && (is_over() || replicas.node().within(left, moved).await);

@@ -11,6 +11,7 @@ use ringlog_shard_context::message::ToRequests;
 use ringlog_shard_context::operation::{Caller, CallingPart};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_replicas::Replicas;
+use ringlog_storage::Backpressure;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -21,35 +22,37 @@ const TURN_TIME: Duration = Duration::from_millis(2);
 
 pub(super) struct PausedProducers {
     replicas: Rc<Replicas>,
+    room: Backpressure,
     /// For each directory, the requests whose connections are paused, each with its bytes for that directory. A connection
     /// has only as many entries as it had requests under way.
     lines: RefCell<SortedMap<usize, VecDeque<(Origin, usize)>>>,
 }
 
 impl PausedProducers {
-    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
-        Rc::new(PausedProducers { replicas: replicas.clone(), lines: RefCell::default() })
+    pub(super) fn new(replicas: &Rc<Replicas>, room: Backpressure) -> Rc<Self> {
+        Rc::new(PausedProducers { replicas: replicas.clone(), room, lines: RefCell::default() })
     }
 
     /// Pauses the connection of a request that writes to a disk without room. Call this before the request gets replies.
     pub(super) fn check(self: &Rc<Self>, from: Origin, calls: &[(u32, PartitionCall)], out: &mut Outbox) {
-        let (node, storage, mut lines) =
-            (self.replicas.node(), self.replicas.storage(), self.lines.borrow_mut());
+        let (node, mut lines) = (self.replicas.node(), self.lines.borrow_mut());
         if !node.info().log_dirs.are_several()
-            || lines.is_empty() && storage.has_room_everywhere()
+            || lines.is_empty() && self.room.has_room_everywhere()
             || Caller::of(from.call(0)).part != CallingPart::Requests
         {
             return;
         }
         let mut sizes = SortedMap::<usize, usize>::new();
         for (_, call) in calls {
-            if let (PartitionOp::Produce(op), Some(dir)) = (&call.op, storage.home(call.partition)) {
+            if let (PartitionOp::Produce(op), Some(dir)) =
+                (&call.op, self.replicas.reader().dir_of(call.partition))
+            {
                 *sizes.entry(dir).or_default() += op.batch.len();
             }
         }
         for (dir, bytes) in sizes {
             if !lines.contains_key(&dir) {
-                if storage.room_in(dir) > 0 {
+                if self.room.room_in(dir) > 0 {
                     continue;
                 }
                 node.world().spawn(self.clone().resume_task(dir));
@@ -61,10 +64,10 @@ impl PausedProducers {
 
     /// Resumes the connections that wait for a directory, until none is left.
     async fn resume_task(self: Rc<Self>, dir: usize) {
-        let (node, storage) = (self.replicas.node(), self.replicas.storage());
+        let node = self.replicas.node();
         loop {
-            storage.wait_for_commits(|| storage.room_in(dir) > 0).await;
-            let (mut room, mut out) = (storage.room_in(dir), node.outbox());
+            self.room.wait_in(dir).await;
+            let (mut room, mut out) = (self.room.room_in(dir), node.outbox());
             let mut line = self.lines.borrow_mut().remove(&dir).unwrap_or_default();
             while let Some((from, bytes)) = line.pop_front_if(|_| room > 0) {
                 room = room.saturating_sub(bytes);

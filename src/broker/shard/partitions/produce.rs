@@ -101,7 +101,7 @@ impl Appends {
             deadline_ms,
         };
         if let Some(append) = partition.offer(event, &op.batch, pending) {
-            let copied = self.replicas.appender(key).append(&op.batch, &op.meta, append, now_ms);
+            let copied = self.replicas.writer().append(key, &op.batch, &op.meta, append, now_ms);
             partition.count_produced(&op.meta);
             self.replicas.node().metrics().count_append(op.batch.len(), copied);
         }
@@ -142,7 +142,7 @@ impl Appends {
                     pending.settle(to, outcome, rejected);
                 }
             }
-            self.replicas.storage().commit();
+            self.replicas.writer().commit();
         });
     }
 
@@ -187,7 +187,7 @@ impl Appends {
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };
         if let Some(append) = partition.offer(event, &batch, pending) {
-            let copied = self.replicas.appender(key).append(&batch, &meta, append, now_ms);
+            let copied = self.replicas.writer().append(key, &batch, &meta, append, now_ms);
             pending.note_marker(key, op, append.base_offset + 1);
             self.replicas.node().metrics().count_append(batch.len(), copied);
         }

@@ -12,7 +12,7 @@ use ringlog_base::{ErrorCode, Offset, TopicPartition};
 use ringlog_io::{ObjectError, World};
 use ringlog_shard_replicas::remote::{Missing, RemoteLog, RemoteRead};
 use ringlog_shard_replicas::{Partition, Replicas};
-use ringlog_storage::{ReadOutcome, ReadPlan, StorageError};
+use ringlog_storage::{ColdRead, ReadOutcome, ReadPlan, ReadRange, ReadSource, StorageError};
 use ringlog_tier::Aborted;
 use std::fmt;
 use std::ops::Range;
@@ -75,7 +75,7 @@ impl fmt::Display for ReadError {
 enum Source {
     Memory(Found),
     /// With the offsets that are absent if the read finds nothing.
-    Disk(Box<ReadPlan>, Option<Range<Offset>>),
+    Disk(ColdRead, Option<Range<Offset>>),
 }
 
 /// A read whose batches are in memory or on the disk.
@@ -201,9 +201,11 @@ impl Reader {
 
     /// The wanted offsets below `from` are known to be absent.
     fn plan_local(&self, partition: &Partition, from: Offset, wanted: &Wanted) -> Plan {
-        let log = self.replicas.reader(partition.key());
-        let plan = log.plan_read(from, wanted.offsets.end, wanted.max_bytes, wanted.first_whole);
-        let (bytes, next, mut aborted) = (plan.bytes(), plan.next_offset(), Vec::new());
+        let Wanted { max_bytes, first_whole, .. } = *wanted;
+        let range = ReadRange { from, upto: wanted.offsets.end, max_bytes, first_whole };
+        let ReadPlan { source, bytes, next, gap_end, is_shortened } =
+            self.replicas.reader().plan_read(partition.key(), range);
+        let mut aborted = Vec::new();
         if wanted.read_committed {
             let listed = partition.replica().log().producers().transactions().aborted(from, next);
             aborted.extend(listed.map(|it| Aborted {
@@ -213,20 +215,18 @@ impl Reader {
             }));
         }
         // An empty result proves something only if any batch would have fitted.
-        let searched = (wanted.first_whole && (bytes == 0 || plan.is_cold()))
-            .then(|| wanted.offsets.start..log.gap_end(from).min(wanted.offsets.end))
-            .filter(|gap| !gap.is_empty());
-        let is_shortened = plan.is_shortened();
-        let source = match plan.is_cold() {
-            true => Source::Disk(Box::new(plan), searched),
-            false => Source::Memory(interpret(plan.into_cached(), searched)),
+        let gap = wanted.offsets.start..gap_end.min(wanted.offsets.end);
+        let searched = (first_whole && !gap.is_empty()).then_some(gap);
+        let source = match source {
+            ReadSource::Cold(read) => Source::Disk(read, searched),
+            ReadSource::Cached(slices) => Source::Memory(interpret(slices, searched)),
         };
         Plan { source, bytes, next, aborted, is_shortened }
     }
 
-    /// See `LogStorage::expect_reads`.
+    /// See `LogReader::expect_reads`.
     pub(super) fn expect_reads(&self, reads: &mut dyn Iterator<Item = (TopicPartition, Offset, usize)>) {
-        self.replicas.storage().expect_reads(reads);
+        self.replicas.reader().expect_reads(reads);
     }
 
     /// Performs a plan. A first batch that exceeds both the plan's limit and `first_bytes_max` isn't read from the disk.
@@ -237,17 +237,17 @@ impl Reader {
         plan: Plan,
         first_bytes_max: usize,
     ) -> Result<Found, ReadError> {
-        let (plan, searched) = match plan.source {
+        let (read, searched) = match plan.source {
             Source::Memory(found) => return Ok(found),
-            Source::Disk(plan, searched) => (plan, searched),
+            Source::Disk(read, searched) => (read, searched),
         };
-        match plan.run_within(first_bytes_max).await {
+        match read(first_bytes_max).await {
             Ok(ReadOutcome::Read(pieces)) => Ok(interpret(pieces, searched)),
             Ok(ReadOutcome::FirstTooLarge(bytes)) => Ok(Found::TooLarge(bytes)),
             Err(error) => {
                 let node = self.replicas.node();
                 if error.is_damage() {
-                    self.replicas.storage().of(key).note_damage(key, &error);
+                    self.replicas.reader().note_damage(key, &error);
                 } else if let Some(suppressed) = node.may_log("read") {
                     tracing::error!(partition = %node.name_of(key), %error, suppressed, "a read failed");
                 }
@@ -273,7 +273,7 @@ impl Reader {
     }
 
     pub(super) fn dir_of(&self, key: TopicPartition) -> usize {
-        if self.disks.len() == 1 { 0 } else { self.replicas.storage().home(key).unwrap_or(0) }
+        self.replicas.reader().dir_of(key).unwrap_or(0)
     }
 
     /// Whether a partition is on one of several disks, and clients shouldn't wait for that disk's reads.

@@ -349,7 +349,7 @@ impl LogPlanner<'_> {
         (plan.needs_disk() || plan.is_shortened) && self.unannounced.len() > 1
     }
 
-    /// Leaves out the partitions that have nothing to return, because sweeps would wait for their cursors.
+    /// Leaves out the partitions that have nothing to return, because read-aheads would wait for their cursors.
     fn announce(&mut self, table: &mut Table) {
         let all = std::mem::take(&mut self.unannounced).iter();
         let unthrottled = all.filter(|(.., op)| op.follower.is_none() || op.max_bytes > 0);

@@ -16,7 +16,7 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_shard_replicas::roles::{is_last_replica, is_relied_on};
 use ringlog_storage::{
-    DAMAGED_EXTENSION, Fetching, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted,
+    DAMAGED_EXTENSION, Fetching, Health, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted,
 };
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
@@ -26,23 +26,25 @@ use std::rc::{Rc, Weak};
 pub(super) async fn answer_range_read(
     replicas: Rc<Replicas>,
     reader: Rc<Reader>,
+    health: Health,
     from: Origin,
     read: RangeRead,
 ) {
-    let reply = read_range(&replicas, &reader, read).await;
+    let reply = read_range(&replicas, &reader, &health, read).await;
     replicas.node().with_outbox(|out| out.answer(from, PeerReply::Range(reply)));
 }
 
 async fn read_range(
     replicas: &Replicas,
     reader: &Reader,
+    health: &Health,
     RangeRead { partition: key, offset }: RangeRead,
 ) -> RangeReply {
     let planned = replicas.with(key, |partition| {
         let (start, end) = (partition.replica().log().log_start(), partition.replica().log().log_end());
-        let log = replicas.reader(key);
+
         match offset {
-            _ if log.is_truncating() => Err(RangeReply::Unavailable),
+            _ if replicas.reader().marks(key).is_truncating => Err(RangeReply::Unavailable),
             _ if offset >= end => Err(RangeReply::Absent),
             _ if start == end => Err(RangeReply::Deleted(start)),
             _ => Ok(start..end),
@@ -52,7 +54,7 @@ async fn read_range(
         // A replica that is refetching its log may still have the batches in the renamed directories of its damaged
         // logs.
         Some(Err(RangeReply::Absent)) if !is_relied_on(replicas.node(), key) => {
-            return salvage_set_aside(replicas, key, offset).await;
+            return salvage_set_aside(health, key, offset).await;
         }
         Some(Err(reply)) => return reply,
         Some(Ok(log)) => match reader.first_batches(key, offset.max(log.start)..log.end).await {
@@ -60,14 +62,14 @@ async fn read_range(
             Err(ReadError::Disk(error)) if error.is_damage() => {}
             Err(_) => return RangeReply::Unavailable,
         },
-        None if replicas.storage().of(key).is_unopened(key) => {}
+        None if health.is_unopened(key) => {}
         None => {
             let view = replicas.node().view().read();
             let is_gone = view.partition(key).is_some() && !is_replica(&view, key, replicas.node().id());
             return if is_gone { RangeReply::Absent } else { RangeReply::Unavailable };
         }
     }
-    salvage(replicas, key, None, offset).await.unwrap_or(RangeReply::Damaged(Offset::MAX))
+    salvage(health, key, None, offset).await.unwrap_or(RangeReply::Damaged(Offset::MAX))
 }
 
 /// The reply of a copy with the offsets `held`, whose first batches from `offset` on were read.
@@ -81,10 +83,10 @@ fn range_reply(batches: Option<Bytes>, offset: Offset, held: Range<Offset>) -> R
 }
 
 /// Asks the damaged logs in the order of their numbers (`set_aside_numbered`).
-async fn salvage_set_aside(replicas: &Replicas, key: TopicPartition, offset: Offset) -> RangeReply {
+async fn salvage_set_aside(health: &Health, key: TopicPartition, offset: Offset) -> RangeReply {
     let (mut reason, mut number, mut upto) = (DAMAGED_EXTENSION.to_owned(), 1_u64, Offset::MAX);
     loop {
-        match salvage(replicas, key, Some(&reason), offset).await {
+        match salvage(health, key, Some(&reason), offset).await {
             Some(RangeReply::Damaged(end)) => upto = upto.min(end),
             Some(reply) => return reply,
             None => return RangeReply::Damaged(upto),
@@ -96,12 +98,12 @@ async fn salvage_set_aside(replicas: &Replicas, key: TopicPartition, offset: Off
 
 /// `None` if the log has no directory.
 async fn salvage(
-    replicas: &Replicas,
+    health: &Health,
     key: TopicPartition,
     set_aside_for: Option<&str>,
     offset: Offset,
 ) -> Option<RangeReply> {
-    Some(match replicas.storage().of(key).salvage(key, set_aside_for, offset).await {
+    Some(match health.salvage(key, set_aside_for, offset).await {
         Ok(Salvaged::Batches(batches)) => RangeReply::Batches(batches),
         Ok(Salvaged::Damaged(upto)) => RangeReply::Damaged(upto),
         // This log is damaged, so its end says nothing about what is committed.

@@ -125,5 +125,5 @@ pub fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
 /// The usage of at most `most` partitions, in order, beginning after `after`.
 pub fn partition_use(replicas: &Replicas, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
     let (table, rest) = (replicas.all(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-    table.range(rest).take(most).map(|(key, it)| it.usage(replicas.reader(*key).size_bytes())).collect()
+    table.range(rest).take(most).map(|(key, it)| it.usage(replicas.reader().size_bytes(*key))).collect()
 }

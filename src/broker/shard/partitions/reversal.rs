@@ -3,6 +3,7 @@
 
 use ringlog_base::{TopicPartition, join_all};
 use ringlog_cluster::Cut;
+use ringlog_log::state::PriorState;
 use ringlog_shard_replicas::bootstrap::Bootstrap;
 use ringlog_shard_replicas::roles::{assign, due_cut};
 use ringlog_shard_replicas::{Partition, Replicas};
@@ -18,7 +19,7 @@ pub(super) async fn cut_logs(replicas: &Replicas) {
 }
 
 async fn cut_log(replicas: &Replicas, key: TopicPartition) {
-    let (node, storage) = (replicas.node(), replicas.storage());
+    let (node, writer) = (replicas.node(), replicas.writer());
     let offsets = || {
         let range = |it: &Partition| it.replica().log().log_start()..it.replica().log().log_end();
         replicas.with(key, |it| (it.state() != LogState::Offline).then(|| range(it)))?
@@ -28,7 +29,7 @@ async fn cut_log(replicas: &Replicas, key: TopicPartition) {
         let bootstrap = &mut partition.tier_mut().bootstrap;
         *bootstrap = Bootstrap { prior: bootstrap.prior.take(), ..Bootstrap::default() };
     }
-    storage.wait_for_truncation(key).await;
+    writer.wait_for_truncation(key).await;
     // A write after the last flush would turn a clean shutdown into an unclean one.
     let due = due_cut(replicas, key).filter(|_| !node.is_draining());
     let Some((Cut { epoch, offset }, log)) = due.zip(offsets()) else { return };
@@ -39,11 +40,12 @@ async fn cut_log(replicas: &Replicas, key: TopicPartition) {
         }
         // A restart would forget the leader epochs and producers of the records that only the object store has.
         let keeps_state = offset > 0 && offset >= log.start;
-        storage.truncate(key, if keeps_state { Truncation::To(offset) } else { Truncation::Restart(offset) });
-        storage.wait_for_truncation(key).await;
+        let truncation = if keeps_state { Truncation::To(offset) } else { Truncation::Restart(offset) };
+        writer.truncate(key, truncation, PriorState::default());
+        writer.wait_for_truncation(key).await;
     }
     if offsets().is_some_and(|log| log.end <= offset) {
-        storage.note_cut(key, epoch).await;
+        writer.note_cut(key, epoch).await;
         assign(replicas, key);
     }
 }

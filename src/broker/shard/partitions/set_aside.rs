@@ -3,19 +3,19 @@
 
 use ringlog_base::{LeaderEpoch, NodeId, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
-use ringlog_shard_replicas::Replicas;
-use ringlog_storage::DAMAGED_EXTENSION;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_storage::{Catalog, DAMAGED_EXTENSION};
 
 /// Renames the directory of a damaged log. Returns whether that was possible.
-pub(super) async fn set_damaged_aside(replicas: &Replicas, key: TopicPartition) -> bool {
-    match replicas.storage().of_closed(key).await.set_aside_numbered(key, DAMAGED_EXTENSION).await {
+pub(super) async fn set_damaged_aside(node: &NodeContext, catalog: &Catalog, key: TopicPartition) -> bool {
+    match catalog.set_aside_numbered(key, DAMAGED_EXTENSION).await {
         Ok(kept) => {
-            let name = replicas.node().name_of(key);
+            let name = node.name_of(key);
             tracing::warn!(partition = %name, kept = %kept.display(), "set a damaged log aside to fetch it again");
             true
         }
         Err(error) => {
-            let name = replicas.node().name_of(key);
+            let name = node.name_of(key);
             tracing::error!(partition = %name, %error, "can't rename the directory of a damaged log");
             false
         }
@@ -24,10 +24,15 @@ pub(super) async fn set_damaged_aside(replicas: &Replicas, key: TopicPartition) 
 
 /// Renames the directory of a log whose committed records the leader's log contradicts. Returns whether that was
 /// possible.
-pub(super) async fn set_diverged_aside(replicas: &Replicas, key: TopicPartition, epoch: LeaderEpoch) -> bool {
-    let partition = replicas.node().name_of(key);
+pub(super) async fn set_diverged_aside(
+    node: &NodeContext,
+    catalog: &Catalog,
+    key: TopicPartition,
+    epoch: LeaderEpoch,
+) -> bool {
+    let partition = node.name_of(key);
     // The epoch makes the name unique, so that an earlier renamed log isn't overwritten.
-    match replicas.storage().of_closed(key).await.set_aside(key, &format!("diverged-{}", epoch.0)).await {
+    match catalog.set_aside(key, &format!("diverged-{}", epoch.0)).await {
         Ok(kept) => {
             let what = "set a log with committed records aside to copy the leader's";
             tracing::error!(%partition, kept = %kept.display(), "{what}");
@@ -46,31 +51,35 @@ pub(super) async fn set_diverged_aside(replicas: &Replicas, key: TopicPartition,
 ///
 /// Call this only at startup, when the metadata includes the registration of this process and so is newer than all
 /// local logs.
-pub(super) async fn set_strays_aside(replicas: &Replicas, found: SortedSet<TopicPartition>) {
-    let (shards, this, me) = (replicas.node().owners(), replicas.node().shard_id(), replicas.node().id());
+pub(super) async fn set_strays_aside(
+    node: &NodeContext,
+    catalog: &Catalog,
+    found: SortedSet<TopicPartition>,
+) {
+    let (shards, this, me) = (node.owners(), node.shard_id(), node.id());
     let strays: Vec<_> = {
-        let view = replicas.node().view().read();
+        let view = node.view().read();
         let mine = found.into_iter().filter(|key| owner_shard(*key, shards) == this);
         mine.filter(|key| !is_replica(&view, *key, me)).collect()
     };
-    for key in replicas.storage().with_remnants() {
-        let is_stray = !is_replica(&replicas.node().view().read(), key, me);
+    for key in catalog.with_remnants() {
+        let is_stray = !is_replica(&node.view().read(), key, me);
         if is_stray {
-            replicas.storage().clear_remnants(key).await;
+            catalog.clear_remnants(key).await;
         }
     }
-    for key in strays.into_iter().filter(|key| !replicas.storage().is_offline(*key)) {
-        match replicas.storage().of_closed(key).await.set_aside_numbered(key, "stray").await {
+    for key in strays.into_iter().filter(|key| !catalog.is_offline(*key)) {
+        match catalog.set_aside_numbered(key, "stray").await {
             Ok(kept) => {
-                replicas.storage().forget(key);
+                catalog.forget(key);
                 let kept = kept.display();
                 let what = "a log that belongs to no replica was set aside and may be deleted";
-                let name = replicas.node().name_of(key);
+                let name = node.name_of(key);
                 tracing::warn!(partition = %name, %kept, "{what}");
             }
             Err(error) => {
                 let what = "can't rename the directory of a log that belongs to no replica";
-                let name = replicas.node().name_of(key);
+                let name = node.name_of(key);
                 tracing::warn!(partition = %name, %error, "{what}");
             }
         }

@@ -6,7 +6,7 @@ use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_shard_context::log_access::{LogUsage, ShareLog, ShareRead};
 use ringlog_shard_replicas::Replicas;
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
-use ringlog_storage::{Batches, LogState};
+use ringlog_storage::{Batches, LogConf, LogState};
 use ringlog_wire::batch::{BatchMeta, Codec};
 use std::ops::Range;
 use std::rc::Rc;
@@ -65,9 +65,9 @@ impl ShareLog for ShareLogs {
 
     fn usage(&self, key: TopicPartition) -> Option<LogUsage> {
         let (_, bounds) = self.watch(key)?;
-        let log = self.replicas.reader(key);
-        let (retention_ms, retention_bytes) = (log.conf().retention_ms, log.conf().retention_bytes);
-        let mut usage = LogUsage { bounds, bytes: log.size_bytes(), retention_ms, retention_bytes };
+        let LogConf { retention_ms, retention_bytes, .. } = self.replicas.reader().conf(key);
+        let mut usage =
+            LogUsage { bounds, bytes: self.replicas.reader().size_bytes(key), retention_ms, retention_bytes };
         if let (Some(total), remote_bytes) =
             self.replicas.with(key, |it| (it.tier().conf, it.tier().head().map_or(0, |it| it.all.bytes)))?
         {

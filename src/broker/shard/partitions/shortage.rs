@@ -13,7 +13,7 @@ use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::message::{ToCoordinators, ToReplication};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
-use ringlog_storage::{RETRY_PAUSE, StorageError};
+use ringlog_storage::{Health, RETRY_PAUSE, ShardStorage, StorageError};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use std::time::Duration;
 const LEADER_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Shortage {
+    health: Health,
     node: Rc<NodeContext>,
     replicas: Rc<Replicas>,
     /// A replica has run out of space or file descriptors.
@@ -29,8 +30,9 @@ pub(super) struct Shortage {
 }
 
 impl Shortage {
-    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
+    pub(super) fn new(replicas: &Rc<Replicas>, storage: &ShardStorage) -> Rc<Self> {
         Rc::new(Shortage {
+            health: storage.health(),
             node: replicas.node().clone(),
             replicas: replicas.clone(),
             blocked: Notify::default(),
@@ -93,8 +95,8 @@ impl Shortage {
     /// Takes replicas that can't append out of the in-sync replicas, until the shard ends.
     pub(super) async fn leave_task(self: Rc<Self>) {
         loop {
-            self.blocked.until(|| !self.replicas.storage().blocked_logs().is_empty()).await;
-            let partitions = leaving(&self.node, &self.replicas.storage().blocked_logs());
+            self.blocked.until(|| !self.health.blocked_logs().is_empty()).await;
+            let partitions = leaving(&self.node, &self.health.blocked_logs());
             if let Some(broker_epoch) = self.node.broker_epoch().filter(|_| !partitions.is_empty()) {
                 if let Some(suppressed) = self.node.may_log("leaving") {
                     let what = "replicas that can't append leave the in-sync replicas until they can";

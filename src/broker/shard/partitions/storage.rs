@@ -73,7 +73,7 @@ impl LogOwner for Partitions {
                 self.applier.offline().review([log]);
             }
             StorageEvent::DirFailed => {
-                fail_offline(&self.replicas);
+                fail_offline(&self.replicas, &self.storage);
                 self.applier.offline().review_all();
             }
             StorageEvent::RepairFailed { log, error, earlier } => {
@@ -149,7 +149,7 @@ fn step_all(
 }
 
 /// Tells replicas what a flush has made durable, and delivers the effects.
-fn step_durable(replicas: &Replicas, ends: &[(TopicPartition, Offset)], times: FlushTimes) {
+pub(super) fn step_durable(replicas: &Replicas, ends: &[(TopicPartition, Offset)], times: FlushTimes) {
     replicas.change_in_task(|table, pending| {
         for &(key, end) in ends {
             table.get_mut(key).into_iter().for_each(|partition| partition.flushed(end, times, pending));
@@ -158,15 +158,15 @@ fn step_durable(replicas: &Replicas, ends: &[(TopicPartition, Offset)], times: F
 }
 
 /// Takes the replicas of a log directory that has failed out of service.
-fn fail_offline(replicas: &Replicas) {
+fn fail_offline(replicas: &Replicas, storage: &ShardStorage) {
     let (mut keys, mut out) = (replicas.keys(), replicas.node().outbox());
-    keys.retain(|key| replicas.storage().is_offline(*key));
+    keys.retain(|key| storage.catalog().is_offline(*key));
     replicas.change(&mut out, |table, pending| {
         keys.iter().for_each(|key| table.get_mut(*key).into_iter().for_each(|it| it.fail(pending)));
     });
     out.send_local(ToShares::Resigned(keys.clone()));
     out.send_local(ToCoordinators::Resigned(keys));
-    if replicas.storage().has_failed() {
+    if storage.health().has_failed() {
         out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
     }
     replicas.node().route(out);

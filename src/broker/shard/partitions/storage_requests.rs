@@ -4,30 +4,28 @@ use ringlog_base::shared_names::DIR_MOVE_RATE_KEY;
 use ringlog_metrics::condition::Condition;
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_shard_replicas::Replicas;
-use ringlog_storage::{EraseProgress, MissingFiles};
+use ringlog_storage::{Catalog, EraseProgress, Health, MissingFiles};
 
 /// Call this when the replicas have applied the metadata.
-pub(super) fn apply(replicas: &Replicas) {
-    let (view, storage) = (replicas.node().view().read(), replicas.storage());
-    let settings = view.node_configs(replicas.node().id());
-    let requests = view.storage_requests(replicas.node().id());
-    storage.erase(requests.erase);
+pub(super) fn apply(node: &NodeContext, catalog: &Catalog, health: &Health) {
+    let view = node.view().read();
+    let settings = view.node_configs(node.id());
+    let requests = view.storage_requests(node.id());
+    health.erase(requests.erase);
     let rate = settings.get(DIR_MOVE_RATE_KEY).or_else(|| view.broker_configs().get(DIR_MOVE_RATE_KEY));
-    storage.set_move_rate(rate.and_then(|text| text.parse().ok()));
-    requests.give_up.into_iter().for_each(|token| storage.give_up(token));
+    catalog.set_move_rate(rate.and_then(|text| text.parse().ok()));
+    requests.give_up.into_iter().for_each(|token| health.give_up(token));
 }
 
-pub(super) fn conditions(replicas: &Replicas) -> Vec<Condition> {
-    let (node, storage) = (replicas.node(), replicas.storage());
-    if !storage.is_recovered() {
+pub(super) fn conditions(node: &NodeContext, health: &Health) -> Vec<Condition> {
+    if !health.is_recovered() {
         return Vec::new();
     }
     let EraseProgress { request, is_done, bytes_left, mut kept } =
-        storage.erase_progress().unwrap_or_default();
+        health.erase_progress().unwrap_or_default();
     kept.truncate(LISTED_MAX);
     let mut found = vec![Condition::Erasure { shards: node.owners(), request, is_done, bytes_left, kept }];
-    found.extend(storage.missing_files().into_iter().filter_map(|it| missing_files(node, it)));
+    found.extend(health.missing_files().into_iter().filter_map(|it| missing_files(node, it)));
     found
 }
 

@@ -2,6 +2,7 @@
 //! fetches or appends anything else.
 
 use ringlog_base::{Offset, TopicPartition};
+use ringlog_log::state::PriorState;
 use ringlog_replica::ReplicaEvent;
 use ringlog_shard_context::message::{ToMetadata, ToReplication};
 use ringlog_shard_context::outbox::Outbox;
@@ -38,7 +39,7 @@ pub(super) fn reconcile(replicas: &Replicas, key: TopicPartition, event: Replica
         tracing::info!(partition = %name, ?truncation, suppressed, "{what}");
     }
     report_lost_records(replicas, key, truncation);
-    replicas.storage().truncate(key, truncation);
+    replicas.writer().truncate(key, truncation, PriorState::default());
 }
 
 /// Reports a truncation that removes records which this replica has acknowledged as the leader.
@@ -63,7 +64,7 @@ pub(super) fn recopy(replicas: &Replicas, key: TopicPartition, at: Offset) {
         let what = "this replica is further behind than delete.retention.ms, and copies the log again";
         tracing::warn!(partition = %name, suppressed, "{what}");
     }
-    replicas.storage().truncate(key, Truncation::Restart(at));
+    replicas.writer().truncate(key, Truncation::Restart(at), PriorState::default());
 }
 
 /// Tells a replica what was removed from its log, and lets a follower fetch again.

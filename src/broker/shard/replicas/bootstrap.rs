@@ -55,7 +55,7 @@ pub fn must_bootstrap(replicas: &Replicas, partition: &mut Partition) -> bool {
     if partition.tier().bootstrap.stage == Stage::Idle && needed_head(replicas.node(), partition).is_some() {
         partition.tier_mut().bootstrap.stage = Stage::Wanted;
         // Tiering looks at the replicas with active logs.
-        replicas.storage().of(partition.key()).wake(partition.key());
+        replicas.writer().wake(partition.key());
     }
     partition.tier().bootstrap.stage != Stage::Idle
 }

@@ -17,7 +17,7 @@ use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::message::ToReplication;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::{Appender, LogReader, LogState, ShardStorage};
+use ringlog_storage::{LogReader, LogState, LogWriter};
 use ringlog_wire::Str;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -27,7 +27,8 @@ const REPLICAS_PER_STEP: usize = 128;
 
 pub struct Replicas {
     node: Rc<NodeContext>,
-    storage: ShardStorage,
+    reader: Rc<dyn LogReader>,
+    writer: Rc<dyn LogWriter>,
     busy_topics: Rc<BusyTopics>,
     table: RefCell<Table>,
     ticker: RefCell<Ticker>,
@@ -105,13 +106,14 @@ fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode
 }
 
 impl Replicas {
-    pub fn new(node: Rc<NodeContext>, storage: ShardStorage) -> Rc<Self> {
+    pub fn new(node: Rc<NodeContext>, reader: Rc<dyn LogReader>, writer: Rc<dyn LogWriter>) -> Rc<Self> {
         let (table, step_effects, changed, uncut) = Default::default();
         Rc::new(Replicas {
             ticker: RefCell::new(Ticker::new(node.clock().clone())),
             lease: node.conf().cluster.has_peers().then(|| ShardLease::new(node.clone())),
             node,
-            storage,
+            reader,
+            writer,
             busy_topics: Rc::default(),
             table,
             step_effects,
@@ -128,18 +130,14 @@ impl Replicas {
         &self.busy_topics
     }
 
-    pub fn storage(&self) -> &ShardStorage {
-        &self.storage
+    /// The seam through which the logs of the replicas are read.
+    pub fn reader(&self) -> &dyn LogReader {
+        &*self.reader
     }
 
-    /// Returns a reader for the log of an open replica.
-    pub fn reader(&self, key: TopicPartition) -> LogReader<'_> {
-        self.storage.of(key).reader(key).expect("every replica has an open log")
-    }
-
-    /// Returns an appender for the log of an open replica.
-    pub fn appender(&self, key: TopicPartition) -> Appender<'_> {
-        self.storage.of(key).appender(key).expect("every replica has an open log")
+    /// The seam through which they are written.
+    pub fn writer(&self) -> &dyn LogWriter {
+        &*self.writer
     }
 
     pub fn all(&self) -> Ref<'_, PartitionMap<Partition>> {
@@ -298,7 +296,7 @@ pub fn move_log_start(
     let replica = partition.replica();
     let may_move = target <= replica.log().durable().min(replica.log().high_watermark());
     if may_move && target > replica.log().log_start() {
-        replicas.storage().of(partition.key()).set_log_start(partition.key(), target);
+        replicas.writer().set_log_start(partition.key(), target);
         partition.step(ReplicaEvent::LogStart { offset: target }, pending);
     }
     may_move

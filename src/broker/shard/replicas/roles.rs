@@ -57,7 +57,7 @@ pub async fn review_leaders(replicas: Rc<Replicas>) {
         slice.yield_if_over(node.world()).await;
         let was_serving = is_serving(key);
         // The leader of a mirrored partition may be restarting its log, and must keep its role until that is done.
-        if replicas.leads(key).is_some() && !replicas.reader(key).is_truncating() {
+        if replicas.leads(key).is_some() && !replicas.reader().marks(key).is_truncating {
             assign(&replicas, key);
         }
         if was_serving && !is_serving(key) {
@@ -75,7 +75,7 @@ pub fn due_cut(replicas: &Replicas, key: TopicPartition) -> Option<Cut> {
     let view = replicas.node().view().read();
     let (reversed, last_epoch) =
         (view.reversed(key)?, replicas.with(key, |it| it.replica().log().last_epoch())?);
-    reversed.due(replicas.reader(key).cut_epoch(), last_epoch)
+    reversed.due(replicas.reader().marks(key).cut_epoch, last_epoch)
 }
 
 /// Assigns a replica the role that it has in the metadata.

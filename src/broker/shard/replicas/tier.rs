@@ -86,14 +86,10 @@ pub fn follow_head(replicas: &Replicas, partition: &mut Partition, pending: &mut
     if offsets != before.map(|it| it.start..it.end()) {
         partition.step(ReplicaEvent::Tiered { offsets }, pending);
     }
-    let Some(head) = head.filter(|_| !replicas.reader(key).is_truncating()) else { return };
+    let Some(head) = head.filter(|_| !replicas.reader().marks(key).is_truncating) else { return };
     move_log_start(replicas, partition, head.start.min(partition.high_watermark()), pending);
-    let (node, local) = (replicas.node(), replicas.reader(key));
-    let is_due = local
-        .has_deletable(local.retention_time_ms(node.clock(), node.agreed_now()), partition.deletable_end());
-    drop(local);
-    if is_due {
-        replicas.storage().of(key).request_retention(key);
+    if replicas.reader().expired_at_ms(key, partition.deletable_end()).is_some() {
+        replicas.writer().request_retention(key);
     }
 }
 

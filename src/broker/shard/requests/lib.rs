@@ -60,7 +60,7 @@ use ringlog_shard_context::message::{FromAnswer, ToMirrors, ToPartitions, ToRequ
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::by_owner;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::AppendRoom;
+use ringlog_storage::Backpressure;
 use ringlog_wire::{DecodeError, Reader};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -100,7 +100,7 @@ pub struct Requests {
 impl Requests {
     pub fn new(
         node: Rc<NodeContext>,
-        append_room: AppendRoom,
+        backpressure: Backpressure,
         mesh: Rc<BufferedMesh>,
         token_verifiers: TokenVerifiers,
         stages: Arc<RequestHistograms>,
@@ -109,7 +109,7 @@ impl Requests {
         let memory = response_memory::Budget::new(allowance, node.pool(PoolKind::LargeBatches).clone());
         let quotas = Quotas::new(node.clone());
         Rc::new(Requests {
-            write_room: write_room::WriteRoom::new(append_room),
+            write_room: write_room::WriteRoom::new(backpressure),
             mesh,
             memory,
             planner: planner::Planner::new(node.clone(), quotas.clone()),

@@ -1,18 +1,18 @@
 //! Whether this shard may take in further records.
 
 use ringlog_base::notify::Notify;
-use ringlog_storage::AppendRoom;
+use ringlog_storage::Backpressure;
 use std::cell::Cell;
 
 pub(super) struct WriteRoom {
-    own: AppendRoom,
+    own: Backpressure,
     /// See `ToRequests::OwnerIsFull`.
     full_owners: Cell<u16>,
     changed: Notify,
 }
 
 impl WriteRoom {
-    pub(super) fn new(own: AppendRoom) -> Self {
+    pub(super) fn new(own: Backpressure) -> Self {
         WriteRoom { own, full_owners: Cell::new(0), changed: Notify::default() }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_shard_replicas::Partition;
-use ringlog_storage::{Batches, LogContents};
+use ringlog_storage::{Batches, LogContents, ReadRange};
 use ringlog_tier::{Aborted, Block};
 use std::ops::Range;
 use std::rc::Rc;
@@ -49,12 +49,12 @@ impl LedLog<'_> {
         let mut next = first;
         while next < offsets.end && (bytes < bytes_max * 7 / 8 || next <= beyond) {
             let wanted = bytes_max.saturating_sub(bytes).min(READ_BYTES);
-            let read =
-                self.with(|_| replicas.reader(key).plan_read(next, offsets.end, wanted, true))?.run().await;
+            let range = ReadRange { from: next, upto: offsets.end, max_bytes: wanted, first_whole: true };
+            let read = self.with(|_| replicas.reader().plan_read(key, range))?.run().await;
             slice.yield_if_over(node.world()).await;
             self.with(is_unchanged)?.then_some(()).ok_or(Stop::Outdated)?;
             let read = read
-                .inspect_err(|error| replicas.storage().of(key).note_damage(key, error))
+                .inspect_err(|error| replicas.reader().note_damage(key, error))
                 .map_err(|error| Stop::Failed(error.to_string()))?;
             // A read returns nothing only if compaction has removed all batches below its end.
             next = Batches::new(read.clone())

@@ -18,7 +18,7 @@ use ringlog_shard_replicas::bootstrap::{Bootstrap, Stage, needed_head};
 use ringlog_shard_replicas::remote::RemoteRead;
 use ringlog_shard_replicas::roles::assign;
 use ringlog_shard_replicas::{Partition, Replicas};
-use ringlog_storage::LogState;
+use ringlog_storage::{LogState, Truncation};
 use ringlog_tier::{Manifest, OpenTransaction};
 use ringlog_wire::batch::{BatchMeta, EndMarker, iter_batches, patch_offsets};
 use std::rc::Rc;
@@ -105,7 +105,7 @@ impl Attempt<'_> {
 
     async fn run(&self, deadline: Option<Duration>) -> Result<(), String> {
         let (replicas, key) = (self.replicas, self.key);
-        replicas.storage().wait_for_truncation(key).await;
+        replicas.writer().wait_for_truncation(key).await;
         let Some(head) = self.head() else { return Ok(()) };
         // A follower stops fetching.
         assign(replicas, key);
@@ -128,7 +128,7 @@ impl Attempt<'_> {
         // A former leader that returns has these transactions open, and would never get past them.
         if !open.is_empty() && replicas.with(key, has_restarted) == Some(true) {
             let ended = self.end_transactions(head, &open);
-            replicas.storage().flush(key).await;
+            replicas.writer().flush(key).await;
             ended?;
         }
         Ok(())
@@ -154,16 +154,16 @@ impl Attempt<'_> {
     }
 
     async fn restart(&self, at: Offset, prior: PriorState) {
-        let (node, storage) = (self.replicas.node(), self.replicas.storage());
+        let (node, writer) = (self.replicas.node(), self.replicas.writer());
         if let Some(mut partition) = self.head().and_then(|_| self.replicas.get_mut(self.key)) {
             if let Some(suppressed) = node.may_log("bootstrap") {
                 let (name, own_end) = (node.name_of(self.key), partition.replica().log().log_end());
                 tracing::info!(partition = %name, own_end, at, suppressed, "this replica continues the log in the object store");
             }
             partition.tier_mut().bootstrap.prior = Some(Box::new(prior.clone()));
-            storage.restart_after(self.key, at, prior);
+            writer.truncate(self.key, Truncation::Restart(at), prior);
         }
-        storage.wait_for_truncation(self.key).await;
+        writer.wait_for_truncation(self.key).await;
     }
 
     async fn download_all(&self, head: TierHead, open: &[OpenTransaction]) -> Result<(), String> {
@@ -196,7 +196,7 @@ impl Attempt<'_> {
             let appended = self
                 .append(&batches)
                 .and_then(|()| if next < head.end() { Ok(()) } else { self.end_transactions(head, open) });
-            self.replicas.storage().flush(self.key).await;
+            self.replicas.writer().flush(self.key).await;
             appended?;
             (from, failures) = (next, 0);
         }
@@ -240,7 +240,7 @@ impl Attempt<'_> {
             partition.step_alone(event).append.ok_or_else(|| {
                 format!("the batch at offset {} doesn't continue the log", meta.base_offset)
             })?;
-            self.replicas.appender(self.key).append_copy(batch, &meta, now_ms);
+            self.replicas.writer().append_copy(self.key, batch, &meta, now_ms);
         }
         Ok(())
     }

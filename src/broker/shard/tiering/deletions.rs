@@ -11,6 +11,7 @@ use ringlog_io::ObjectError;
 use ringlog_log::retention::{RetentionLimits, count_deletable};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_shard_replicas::Partition;
+use ringlog_storage::LogConf;
 use ringlog_tier::PositionHistory;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -50,9 +51,11 @@ impl Deletions {
         }
         if partition.replica().log().rules().compacted {
             let has_groups = node.view().read().topic_by_id(key.topic).is_some_and(Topic::has_group_state);
-            let local = self.downloads.replicas().reader(key);
+
             partition.tier_mut().history_start = if has_groups {
-                self.history.get().compactable_end(local.segments_after(0))
+                self.history
+                    .get()
+                    .compactable_end(self.downloads.replicas().reader().segments_after(key, 0).into_iter())
             } else {
                 Offset::MAX
             };
@@ -66,17 +69,17 @@ impl Deletions {
 
     /// The offsets that the local retention would delete now, if the store is still to be asked for them.
     fn due_offsets(&self, partition: &Partition) -> Option<Range<Offset>> {
-        let (local, log) = (self.downloads.replicas().reader(partition.key()), partition.replica().log());
-        let (head, node) = (partition.tier().head()?, self.downloads.node());
-        let now_ms = local.retention_time_ms(node.clock(), node.agreed_now());
+        let (local, key) = (self.downloads.replicas().reader(), partition.key());
+        let (head, log) = (partition.tier().head()?, partition.replica().log());
         let high_watermark = head.restorable_end.min(log.high_watermark());
         let from = partition.tier().deletable_end().max(log.log_start());
-        if from >= high_watermark || !local.has_deletable(now_ms, high_watermark) {
+        if from >= high_watermark {
             return None;
         }
-        let (retention_ms, retention_bytes) = (local.conf().retention_ms, local.conf().retention_bytes);
+        let now_ms = local.expired_at_ms(key, high_watermark)?;
+        let LogConf { retention_ms, retention_bytes, .. } = local.conf(key);
         let limits = RetentionLimits { retention_ms, retention_bytes, log_start: from, high_watermark };
-        let segments: Vec<_> = local.segments_after(Offset::MIN).map(|(_, it)| it).collect();
+        let segments: Vec<_> = local.segments_after(key, Offset::MIN).into_iter().map(|(_, it)| it).collect();
         // The first segment may be due although its timestamps lie in the future.
         let last = segments.get(count_deletable(&segments, &limits, now_ms).saturating_sub(1))?;
         Some(from..last.next_offset).filter(|it| !it.is_empty())
@@ -108,7 +111,7 @@ impl Deletions {
             let Some(mut partition) = replicas.get_mut(key) else { break };
             let found_end = end.min(partition.tier().head().map_or(0, |it| it.end()));
             partition.tier_mut().found_end = found_end;
-            replicas.storage().of(key).request_retention(key);
+            replicas.writer().request_retention(key);
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ async fn review(downloads: &Rc<Downloads>, key: TopicPartition, before: Option<S
     let (replicas, node, conf) = (downloads.replicas(), downloads.node(), &downloads.node().conf().remote);
     let head = node.view().read().tier().head(key)?;
     let (at, epoch) = (head.manifest?, replicas.leads(key)?);
-    let first_dirty = replicas.reader(key).first_dirty();
+    let first_dirty = replicas.reader().marks(key).first_dirty;
     let clean = Some(Seen::Clean(epoch, head.start, first_dirty));
     if before == clean || (head.start, first_dirty) == (0, 0) {
         return clean;

@@ -139,7 +139,7 @@ impl Tiering {
         while !node.is_draining() {
             let (mut keys, slice, mut survey) =
                 (self.watched.take(), TimeSlice::begin(world), self.uploads.begin_survey());
-            keys.extend(self.replicas.storage().active_logs());
+            keys.extend(self.replicas.reader().active_logs());
             let (changed, takes_all) = (keys.len(), world.mono() >= all_at && self.watches_all.take());
             if takes_all {
                 keys.extend(self.replicas.keys());

@@ -62,22 +62,27 @@ impl<'a> Uploader<'a> {
         let may_upload = !view.frozen().contains_key(&key.topic) && replicas.leads(key) == Some(epoch);
         let partition =
             table.get(&key).filter(|it| may_upload && it.may_be_tiered() && !it.tier().is_being_repaired)?;
-        let (state, local) = (partition.tier(), replicas.reader(key));
+        let (state, local) = (partition.tier(), replicas.reader());
         let conf = state.conf.unwrap_or_default();
         let own_limits = (conf.retention_ms, conf.retention_bytes);
         let facts = Facts {
             base: view.tier().head(key),
             progress,
             step_bytes,
-            local_bytes: local.size_bytes(),
+            local_bytes: local.size_bytes(key),
             confirmed_limits: witnesses.confirmed_limits(&view, key, conf),
             confirmed_ms: node.clock().confirmed_ms(node.now()),
-            expected_limits: local.conf().copy.map_or(own_limits, |it| (it.retention_ms, it.retention_bytes)),
+            expected_limits: local
+                .conf(key)
+                .copy
+                .map_or(own_limits, |it| (it.retention_ms, it.retention_bytes)),
             wants_rewrite: state.is_rewriting || state.is_copy_stale,
             is_copy_lost: state.copy_lost_in == Some(epoch),
             cuts_first_block: state.cuts_first_block,
         };
-        let upload = Upload::new(key, epoch, &leader_log(partition), facts, |end| local.segments_after(end));
+        let upload = Upload::new(key, epoch, &leader_log(partition), facts, |end| {
+            local.segments_after(key, end).into_iter()
+        });
         let stage = if upload.needs_store() { Stage::Building } else { Stage::Ready };
         Some(Uploader { log, upload, stage })
     }
@@ -131,7 +136,7 @@ impl<'a> Uploader<'a> {
     async fn try_cut(&mut self, budget: &mut usize, slice: &TimeSlice) -> Result<LeaderLog, Stop> {
         let LedLog { downloads, key, .. } = self.log;
         let (node, log) = (downloads.node(), self.log.with(leader_log)?);
-        let compacted_below = downloads.replicas().reader(key).first_dirty();
+        let compacted_below = downloads.replicas().reader().marks(key).first_dirty;
         let new_copy =
             LogCopy { id: node.world().random(), begun_ms: node.world().wall_ms(), compacted_below };
         // A first block that can't be read stays.
@@ -196,8 +201,8 @@ impl<'a> Uploader<'a> {
     async fn trim(&mut self) -> Result<(), Stop> {
         let LedLog { downloads, key, .. } = self.log;
         let retention = self.log.with(|_| {
-            let local = downloads.replicas().reader(key);
-            self.upload.retention(|end| local.segments_after(end))
+            let local = downloads.replicas().reader();
+            self.upload.retention(|end| local.segments_after(key, end).into_iter())
         })?;
         while let Some(at) = self.upload.trim(&retention) {
             let page =

@@ -160,7 +160,7 @@ impl Uploads {
         let is_online = is_tiered && partition.state() != LogState::Offline;
         let is_led = is_online && partition.replica().is_serving();
         let bytes = [
-            if is_tiered { self.downloads.replicas().reader(key).size_bytes() } else { 0 },
+            if is_tiered { self.downloads.replicas().reader().size_bytes(key) } else { 0 },
             partition.tier().head().filter(|_| is_led).map_or(0, |head| head.all.bytes),
         ];
         self.count_bytes(self.tiered.borrow_mut().insert(key, bytes), bytes);
@@ -173,7 +173,7 @@ impl Uploads {
 
     fn survey_leader(&self, partition: &mut Partition, survey: &mut Survey) -> bool {
         let (key, node) = (partition.key(), self.downloads.node());
-        let local = self.downloads.replicas().reader(key);
+        let local = self.downloads.replicas().reader();
         let mut all = self.led.borrow_mut();
         let led = all.entry(key).or_default();
         let (epoch, is_compacted) =
@@ -192,7 +192,8 @@ impl Uploads {
         let is_new = std::mem::replace(&mut led.survey, survey.number) == 0;
         let log = partition.replica().log();
         let (from, upto) = (head.end(), leader_log(partition).uploadable_end);
-        let bytes = bytes_between(from, upto, local.segments_after(from));
+        let segments = local.segments_after(key, from);
+        let bytes = bytes_between(from, upto, segments.iter().copied());
         if survey.ends_interval || is_new && bytes >= INHERITED_BYTES_MIN {
             // A new leader doesn't know yet how much of its log is committed.
             let committed = if partition.replica().has_committed_epoch_start() {
@@ -204,7 +205,7 @@ impl Uploads {
         }
         let has_more = from < log.log_end() && !partition.tier().conf.is_some_and(|it| it.is_copy_disabled);
         if has_more && from < log.high_watermark() {
-            survey.backlog_bytes += bytes_between(from, log.high_watermark(), local.segments_after(from));
+            survey.backlog_bytes += bytes_between(from, log.high_watermark(), segments.into_iter());
             let lag_ms = survey.now_ms - if head.complete_ms > 0 { head.complete_ms } else { led.since_ms };
             survey.slowest = survey.slowest.max(Some((
                 lag_ms,
@@ -216,7 +217,7 @@ impl Uploads {
         let is_free = led.free_at <= node.world().turn_start();
         let is_scattered = (is_free || led.free_at == Duration::MAX)
             && (log.log_start()..upto).contains(&from)
-            && local.is_scattered(from)
+            && local.is_scattered(key, from)
             && Backlog::needs_steps(bytes);
         if is_scattered {
             survey.scattered.add(bytes);
@@ -224,9 +225,9 @@ impl Uploads {
         if is_free {
             survey.candidates.push(Candidate {
                 partition: key,
-                bytes: if partition.tier().is_rewriting { local.size_bytes() } else { bytes },
+                bytes: if partition.tier().is_rewriting { local.size_bytes(key) } else { bytes },
                 is_scattered,
-                segment_bytes: local.conf().segment_bytes,
+                segment_bytes: local.conf(key).segment_bytes,
                 is_due: led.progress.is_due(),
                 last_round: led.last_round,
             });

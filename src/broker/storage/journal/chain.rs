@@ -1,8 +1,8 @@
-//! The files that a lane writes in this run. Entries fill one file after the other. An entry gets its address when it is
+//! The files that a stream writes in this run. Entries fill one file after the other. An entry gets its address when it is
 //! opened, and its write waits if its file doesn't exist yet.
 
 use super::tail::{Appended, Entry, Tail};
-use crate::StorageError;
+use crate::files::StorageError;
 use ringlog_base::SortedMap;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, SealedBuf};
@@ -129,7 +129,7 @@ pub(crate) struct Chain {
     trimmed_below: u32,
     /// The highest number of a file that the planner has given up, or 0.
     last_freed: u32,
-    /// Whether logs may use the lane, so that it needs files.
+    /// Whether logs may use the stream, so that it needs files.
     is_open: bool,
     /// The open file is closed as soon as the next file is ready.
     wants_close: bool,
@@ -154,7 +154,7 @@ impl Chain {
             next_number: 0,
             trimmed_below: 0,
             last_freed: 0,
-            is_open: id.lane == 0,
+            is_open: id.stream == 0,
             wants_close: false,
             entry_bytes: 0,
             oldest: id.start(),
@@ -238,7 +238,7 @@ impl Chain {
         self.next_number += 1;
     }
 
-    /// Records that the planner has given up a file, so that no span grows across it.
+    /// Records that the planner has given up a file, so that no extent grows across it.
     pub(crate) fn give_up(&mut self, number: u32) {
         assert!(number < self.number, "only a closed file is given up");
         self.last_freed = self.last_freed.max(number);
@@ -256,7 +256,7 @@ impl Chain {
         Some(file)
     }
 
-    /// Takes the last file without entries out of the chain, if the lane can do without it.
+    /// Takes the last file without entries out of the chain, if the stream can do without it.
     pub(crate) fn take_surplus(&mut self, needs_space: bool, now: Duration) -> Option<FileId> {
         let kept = usize::from(self.is_open && !needs_space);
         let (&number, last) = self.ready().next_back().filter(|_| self.ready().count() > kept)?;
@@ -366,7 +366,7 @@ impl Chain {
             && !std::mem::replace(&mut self.wants_close, true)
     }
 
-    /// Closes the open file on request, with its lane, or if the next file flushes small entries faster. Returns whether it did.
+    /// Closes the open file on request, with its stream, or if the next file flushes small entries faster. Returns whether it did.
     pub(crate) fn close_if_due(&mut self, is_busy: bool, lacks_space: bool) -> bool {
         let Some(open) = self.used_file() else { return false };
         let next = self.ready().next().map(|(_, next)| next);
@@ -459,16 +459,16 @@ impl EntryWrite {
     }
 }
 
-/// One lane of a shard's journal. Its addresses keep this order: `oldest`, `needed_from`, `settled`, `durable`, the end of
+/// One stream of a shard's journal. Its addresses keep this order: `oldest`, `needed_from`, `settled`, `durable`, the end of
 /// the sealed entries, and the end of the tail.
-pub(crate) struct Lane {
+pub(crate) struct Stream {
     tail: Tail,
     chain: Chain,
 }
 
-impl Lane {
+impl Stream {
     pub(super) fn new(tail: Tail, chain: Chain) -> Self {
-        Lane { tail, chain }
+        Stream { tail, chain }
     }
 
     pub(crate) fn tail(&self) -> &Tail {
@@ -489,7 +489,7 @@ impl Lane {
 
     /// Seals the next entry. `None` if its file isn't ready.
     pub(crate) fn begin_write(&mut self, now: Duration) -> Option<EntryWrite> {
-        let Lane { tail, chain } = self;
+        let Stream { tail, chain } = self;
         let (address, end) = tail.next().map(|(entry, _)| (entry.address(), entry.end()))?;
         let file = chain.files.get_mut(&address.file.number).filter(|file| !file.is_zeroing)?;
         assert!((address.position as usize).is_multiple_of(BLOCK_BYTES), "entries share no block");
@@ -535,7 +535,7 @@ impl Lane {
     /// Takes the next chunk of an index whose entries are durable, with its position there. The position is `None` if no
     /// restart would read the chunk.
     pub(crate) fn take_chunk(&mut self) -> Option<(DueChunk, Option<u64>)> {
-        let Lane { tail, chain } = self;
+        let Stream { tail, chain } = self;
         let chunk = chain.due_chunks.pop_front_if(|it| it.end <= tail.durable())?;
         let file = chain.files.get_mut(&chunk.end.file.number).filter(|_| chunk.end > chain.oldest);
         let position = file.map(|file| {
@@ -547,14 +547,14 @@ impl Lane {
 
     /// Whether the open file should have a successor by now. `None` if no existing file takes entries.
     pub(crate) fn is_successor_due(&self) -> Option<bool> {
-        let Lane { tail, chain } = self;
+        let Stream { tail, chain } = self;
         let open = chain.files.get(&chain.number).filter(|_| chain.has_entries)?;
         Some(chain.wants_close || !open.is_written() || u64::from(tail.end().position) >= open.size / 4)
     }
 
     /// The bytes that the existing files can still take.
     pub(crate) fn room(&self) -> u64 {
-        let Lane { tail, chain } = self;
+        let Stream { tail, chain } = self;
         let used = if chain.has_entries { tail.end().position.into() } else { 0 };
         chain.files.range(chain.number..).map(|(_, file)| file.size).sum::<u64>().saturating_sub(used)
     }

@@ -1,18 +1,18 @@
-//! What a log needs of the journal besides its spans. A restart begins with the log's checkpoint, so the journal must
+//! What a log needs of the journal besides its extents. A restart begins with the log's checkpoint, so the journal must
 //! keep all that the checkpoint refers to, and all entries that follow it.
 
 use super::Journal;
-use ringlog_log::journal::{Address, FileId, LANES};
-use ringlog_log::layout::Span;
+use ringlog_log::journal::{Address, FileId, STREAMS};
+use ringlog_log::layout::Extent;
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
-/// Pieces of a log in one lane that no checkpoint covers.
+/// Fragments of a log in one stream that no checkpoint covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Uncovered {
     /// Their entries follow this address.
     pub(crate) from: Address,
-    /// The value of `Unwritten::pieces` when the first of them was appended.
+    /// The value of `Backlog::fragments` when the first of them was appended.
     pub(crate) since: u64,
 }
 
@@ -20,13 +20,13 @@ pub(crate) struct Uncovered {
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     uncovered: Vec<Uncovered>,
-    /// For each lane, whether it has an element of `uncovered` that no checkpoint in progress covers.
-    has_lane: [bool; LANES],
-    /// The log has pieces of earlier runs that no checkpoint covers.
+    /// For each stream, whether it has an element of `uncovered` that no checkpoint in progress covers.
+    has_stream: [bool; STREAMS],
+    /// The log has fragments of earlier runs that no checkpoint covers.
     has_inherited: bool,
-    /// The spans that the log has given up, and that its checkpoint may still have.
-    released: Vec<Span>,
-    /// The value of `Unwritten::pieces` when the first of them was given up.
+    /// The extents that the log has given up, and that its checkpoint may still have.
+    released: Vec<Extent>,
+    /// The value of `Backlog::fragments` when the first of them was given up.
     released_since: u64,
 }
 
@@ -46,7 +46,7 @@ impl Holds {
         &self.uncovered
     }
 
-    pub(crate) fn released(&self) -> &[Span] {
+    pub(crate) fn released(&self) -> &[Extent] {
         &self.released
     }
 
@@ -62,28 +62,28 @@ impl Holds {
         self.uncovered.is_empty() && self.released.is_empty() && !self.has_inherited
     }
 
-    /// Records that a piece is about to be appended to a lane.
+    /// Records that a fragment is about to be appended to a stream.
     #[inline]
-    pub(crate) fn note_append(&mut self, journal: &Journal, lane: usize) {
-        if !std::mem::replace(&mut self.has_lane[lane], true) {
-            let lane = &journal.lanes.all()[lane];
-            let (from, since) = (lane.tail().settled(), journal.unwritten.pieces());
-            assert!(from >= lane.chain().needed_from(), "a restart reads every new piece");
+    pub(crate) fn note_append(&mut self, journal: &Journal, stream: usize) {
+        if !std::mem::replace(&mut self.has_stream[stream], true) {
+            let stream = &journal.streams.all()[stream];
+            let (from, since) = (stream.tail().settled(), journal.backlog.fragments());
+            assert!(from >= stream.chain().needed_from(), "a restart reads every new fragment");
             self.uncovered.push(Uncovered { from, since });
         }
     }
 
-    pub(crate) fn release(&mut self, journal: &Journal, spans: impl IntoIterator<Item = Span>) {
-        self.released_since = self.released_since().unwrap_or(journal.unwritten.pieces());
-        self.released.extend(spans.into_iter().inspect(|span| journal.released.add(span)));
+    pub(crate) fn release(&mut self, journal: &Journal, extents: impl IntoIterator<Item = Extent>) {
+        self.released_since = self.released_since().unwrap_or(journal.backlog.fragments());
+        self.released.extend(extents.into_iter().inspect(|extent| journal.released.add(extent)));
     }
 
     /// Begins a checkpoint of the durable part of the log. `is_durable` says whether that is the whole log.
     pub(crate) fn begin_covering(&mut self, journal: &Journal, is_durable: bool) -> Covering {
         let covering = Covering { uncovered: self.uncovered.len(), released: self.released.len() };
-        for (lane, had_it) in std::mem::take(&mut self.has_lane).into_iter().enumerate() {
-            if had_it && !is_durable && !journal.lanes.all()[lane].tail().is_empty() {
-                self.note_append(journal, lane);
+        for (stream, had_it) in std::mem::take(&mut self.has_stream).into_iter().enumerate() {
+            if had_it && !is_durable && !journal.streams.all()[stream].tail().is_empty() {
+                self.note_append(journal, stream);
             }
         }
         covering
@@ -102,9 +102,9 @@ impl Holds {
 pub(crate) struct ReleasedFiles(RefCell<Vec<RangeInclusive<FileId>>>);
 
 impl ReleasedFiles {
-    /// Records that a log doesn't need the bytes of a span any more, so that they have to leave the disk in time.
-    pub(crate) fn add(&self, span: &Span) {
-        self.0.borrow_mut().extend((span.bytes() > 0).then(|| span.files()));
+    /// Records that a log doesn't need the bytes of an extent any more, so that they have to leave the disk in time.
+    pub(crate) fn add(&self, extent: &Extent) {
+        self.0.borrow_mut().extend((extent.bytes() > 0).then(|| extent.files()));
     }
 
     pub(crate) fn add_files(&self, ids: impl Iterator<Item = FileId>) {

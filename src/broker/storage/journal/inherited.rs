@@ -1,6 +1,6 @@
 //! The files that earlier runs have left. They are never written to again.
 //!
-//! If the number of shards has changed, the logs of any shard may have spans in any of them. So each shard lets go of a
+//! If the number of shards has changed, the logs of any shard may have extents in any of them. So each shard lets go of a
 //! file when its own logs are done with it, and the last shard removes it. The shards share only counters.
 
 use crate::files::{remove_if_exists, write_whole};
@@ -113,7 +113,7 @@ pub(crate) struct Inherited {
     files: Vec<InheritedFile>,
     /// The manifest is durable, so the run may write its heads and its entries.
     is_published: AtomicBool,
-    /// The number of shards whose logs have pieces in the manifest's chains that no checkpoint covers.
+    /// The number of shards whose logs have fragments in the manifest's chains that no checkpoint covers.
     replayers: AtomicU32,
     /// A manifest without chains is durable.
     is_covered: AtomicBool,

@@ -2,42 +2,44 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `lanes`, `unwritten` | the lanes of this run, and the backlog that makes appends wait |
-//! | `tail` | the entries of a lane that aren't durable yet, into which batches are appended |
-//! | `chain` | the files that a lane writes in this run |
+//! | `streams`, `backlog` | the streams of this run, and the backlog that makes appends wait |
+//! | `tail` | the entries of a stream that aren't durable yet, into which batches are appended |
+//! | `chain` | the files that a stream writes in this run |
 //! | `inherited` | the files of earlier runs, which all shards share |
 //! | `holds` | what a log needs of the journal until its next checkpoint |
-//! | `read`, `gate` | verified reads of pieces, from memory or from the files |
+//! | `read`, `gate` | verified reads of fragments, from memory or from the files |
 //! | `preload` | the stretches that are being sorted |
-//! | `load`, `walk` | what a start finds in the files |
+//! | `load`, `walk`, `search` | what a start finds in the files |
+//! | `receipts` | proof of each log's last checkpoint |
 
+mod backlog;
 mod chain;
 mod gate;
 mod holds;
 mod inherited;
-mod lanes;
 mod load;
 mod preload;
 mod read;
 mod receipts;
+mod search;
+mod streams;
 mod tail;
-mod unwritten;
 mod walk;
 
-pub(crate) use chain::{Chain, ChainFile, EntryWrite, Lane, Zeroing};
+pub(crate) use backlog::Backlog;
+pub(crate) use chain::{Chain, ChainFile, EntryWrite, Stream, Zeroing};
 pub(crate) use gate::ReadGate;
 pub(crate) use holds::{Covering, Holds};
-pub(crate) use inherited::{Inherited, write_manifest};
-pub(crate) use lanes::Run;
+pub(crate) use inherited::write_manifest;
 pub use load::Replayed;
 pub(crate) use load::{LOST_FILE_NAME, ReplayPlan, UNFINISHED_EXTENSION, publish, replay, replay_again};
+pub(crate) use search::search;
+pub(crate) use streams::Run;
 pub(crate) use tail::{Appended, BatchEnd, PartSlot};
-pub(crate) use unwritten::Unwritten;
 
-use crate::log::{Searches, Sweeps, TailCache, open_if_present};
-use crate::read_errors::ReadErrors;
+use crate::files::{ReadErrors, TailCache, open_if_present};
 use holds::ReleasedFiles;
-use lanes::Lanes;
+use inherited::Inherited;
 use preload::Preloads;
 use read::{ReadLogs, Reads};
 use receipts::Receipts;
@@ -45,9 +47,11 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{Files, IoError, World};
 use ringlog_log::journal::{Address, FileId, JournalName};
 use ringlog_log::plan::Limits;
+use search::Searches;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use streams::Streams;
 
 /// The file of entries that has this path.
 pub(crate) fn data_file_at(path: &Path) -> Option<FileId> {
@@ -70,20 +74,20 @@ pub(crate) struct Journal {
     pub(crate) cache: TailCache,
     /// The log directory.
     pub(crate) dir: PathBuf,
-    pub(crate) lanes: Lanes,
-    pub(crate) unwritten: Rc<Unwritten>,
+    pub(crate) streams: Streams,
+    pub(crate) backlog: Rc<Backlog>,
     pub(crate) released: ReleasedFiles,
     pub(crate) receipts: Receipts,
     pub(crate) read_logs: ReadLogs,
     reads: Reads,
     preloads: Preloads,
-    pub(crate) sweeps: Sweeps,
+
     pub(crate) searches: Searches,
     pub(crate) read_gate: Rc<ReadGate>,
 }
 
 impl Journal {
-    /// A journal that takes no batches before `Lanes::begin_run`.
+    /// A journal that takes no batches before `Streams::begin_run`.
     pub(crate) fn new(world: &World, files: &Files, cache: TailCache, dir: &Path) -> Rc<Self> {
         let read_errors = ReadErrors::new(world, files);
         let files = &read_errors.patient_files();
@@ -92,31 +96,33 @@ impl Journal {
             read_errors,
             cache,
             dir: dir.to_owned(),
-            lanes: Lanes::default(),
-            unwritten: Rc::default(),
+            streams: Streams::default(),
+            backlog: Rc::default(),
             released: ReleasedFiles::default(),
             receipts: Receipts::new(files, dir),
             read_logs: ReadLogs::default(),
             reads: Reads::default(),
             preloads: Preloads::default(),
-            sweeps: Sweeps::default(),
+
             searches: Searches::default(),
             read_gate: Rc::default(),
         })
     }
 
     pub(crate) fn inherited(&self) -> &Inherited {
-        &self.lanes.run().inherited
+        &self.streams.run().inherited
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        &self.lanes.run().limits
+        &self.streams.run().limits
     }
 
     /// Whether all of some files of one chain exist. For an earlier run, whether they existed when this run began.
     pub(crate) fn has_files(&self, ids: RangeInclusive<FileId>) -> bool {
-        if let Some(lane) = self.lanes.all().iter().find(|lane| lane.chain().id() == ids.start().chain) {
-            return (ids.start().number..=ids.end().number).all(|number| lane.chain().has_or_gets(number));
+        if let Some(stream) =
+            self.streams.all().iter().find(|stream| stream.chain().id() == ids.start().chain)
+        {
+            return (ids.start().number..=ids.end().number).all(|number| stream.chain().has_or_gets(number));
         }
         let files = self.inherited().files();
         let count = files.partition_point(|it| it.id() <= *ids.end())

@@ -1,12 +1,12 @@
-//! Keeps the stretch of a round of sorting in memory. A round wants most pieces of its stretch, log by log. If new entries
+//! Keeps the stretch of a round of sorting in memory. A round wants most fragments of its stretch, log by log. If new entries
 //! could evict the stretch, each remaining log would read it again.
 
 use super::Journal;
-use crate::log::Borrower;
+use crate::files::Borrower;
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_log::journal::Address;
-use ringlog_log::layout::Extent;
+use ringlog_log::layout::Location;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
@@ -26,17 +26,17 @@ type Parts = Rc<RefCell<Vec<Part>>>;
 pub(super) struct Preloads(RefCell<Vec<Parts>>);
 
 impl Preloads {
-    /// The bytes at the place of a piece. They still have to be verified.
-    pub(super) fn find(&self, extent: Extent) -> Option<Bytes> {
+    /// The bytes at the place of a fragment. They still have to be verified.
+    pub(super) fn find(&self, location: Location) -> Option<Bytes> {
         self.0.borrow().iter().find_map(|parts| {
-            let (parts, len) = (parts.borrow(), extent.len as usize);
-            let index = parts.partition_point(|it| it.start <= extent.address).checked_sub(1)?;
+            let (parts, len) = (parts.borrow(), location.len as usize);
+            let index = parts.partition_point(|it| it.start <= location.address).checked_sub(1)?;
             let Part { start, bytes, .. } =
-                Some(&parts[index]).filter(|it| it.start.file == extent.address.file)?;
-            let head = bytes.get((extent.address.position - start.position) as usize..)?;
+                Some(&parts[index]).filter(|it| it.start.file == location.address.file)?;
+            let head = bytes.get((location.address.position - start.position) as usize..)?;
             Some(match head.get(..len) {
-                Some(piece) => bytes.slice_ref(piece),
-                // A piece is smaller than a read, so the next part has its rest.
+                Some(fragment) => bytes.slice_ref(fragment),
+                // A fragment is smaller than a read, so the next part has its rest.
                 None => [head, parts.get(index + 1)?.bytes.get(..len - head.len())?].concat().into(),
             })
         })
@@ -82,7 +82,7 @@ impl Preload<'_> {
             self.missing.start = end;
             return None;
         }
-        let last = self.journal.lanes.all().iter().find_map(|lane| lane.chain().end_of(start.file));
+        let last = self.journal.streams.all().iter().find_map(|stream| stream.chain().end_of(start.file));
         let upto = start.plus(READ_BYTES_MAX).min(end).min(last.unwrap_or(end));
         let bytes = if start < upto {
             self.journal.read_range(start..upto).await.unwrap_or_default()

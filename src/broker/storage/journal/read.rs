@@ -1,30 +1,31 @@
-//! Reads pieces of the journal by their addresses, from memory or from the files. Each piece from a file is checked
+//! Reads fragments of the journal by their addresses, from memory or from the files. Each fragment from a file is checked
 //! against the CRC that its log has for it.
 
 use super::Journal;
 use super::tail::Entry;
-use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
+use crate::files::{CacheQueue, CachedRange, open_if_present};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_io::{File, IoError};
-use ringlog_log::journal::{Address, FileId, JournalName, LANES};
-use ringlog_log::layout::{Extent, Layout};
-use ringlog_log::plan::CachedLane;
-use ringlog_log::sweep::merge_reads;
+use ringlog_log::journal::{Address, FileId, JournalName, STREAMS};
+use ringlog_log::layout::{Layout, Location};
+use ringlog_log::plan::CachedStream;
+use ringlog_log::read_ahead::merge_reads;
+use ringlog_log::rope::Rope;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-/// One log's pieces with at most this many other bytes between them are read together. The gap is smaller than a sweep's,
+/// One log's fragments with at most this many other bytes between them are read together. The gap is smaller than a read-ahead's,
 /// because the next log may read the same bytes again.
 const GAP_BYTES_MAX: u32 = 16 << 10;
 
 /// The number of reads that one call has in progress at a time.
 const READS_AT_ONCE: usize = 32;
 
-/// Smaller pieces are copied together for a reader, because a response of thousands of slices is slow to send.
+/// Smaller fragments are copied together for a reader, because a response of thousands of slices is slow to send.
 const SHARED_BYTES_MIN: usize = 1024;
 
 /// The number of newest entries that are tried before the others are searched.
@@ -38,8 +39,8 @@ type RecentEntry = (Address, Rc<CachedRange>);
 /// The state of the reads of one shard.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// For each lane, the cached entries that this process has written, in order. They need no verification.
-    recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
+    /// For each stream, the cached entries that this process has written, in order. They need no verification.
+    recent: RefCell<[VecDeque<RecentEntry>; STREAMS]>,
     /// The open files, and whether each was used since the last `tick`.
     open: RefCell<SortedMap<FileId, (File, bool)>>,
 }
@@ -62,11 +63,11 @@ impl Journal {
     /// Keeps an entry that has become durable in the cache.
     pub(crate) fn cache_entry(&self, entry: &Entry) {
         let Some((bytes, _)) = entry.sealed() else { return };
-        let held_bytes = bytes.len() + entry.pieces() * Layout::ENTRY_BYTES;
+        let held_bytes = bytes.len() + entry.fragments() * Layout::ENTRY_BYTES;
         self.lend_to_preloads();
         self.cache.allow_growth(self.files.has_spare_memory());
 
-        let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address().chain().lane)];
+        let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address().chain().stream)];
         while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
         let position = recent.back().map_or(0, |(_, last)| last.end());
         recent.push_back((
@@ -75,18 +76,18 @@ impl Journal {
         ));
     }
 
-    /// The cached entries of each lane that has any.
-    pub(crate) fn cached_lanes(&self) -> Vec<CachedLane> {
-        let lane = |(recent, end): (&VecDeque<RecentEntry>, Address)| {
+    /// The cached entries of each stream that has any.
+    pub(crate) fn cached_streams(&self) -> Vec<CachedStream> {
+        let stream = |(recent, end): (&VecDeque<RecentEntry>, Address)| {
             let (start, first) = recent.iter().find(|(_, range)| !range.is_evicted())?;
-            Some(CachedLane { addresses: *start..end, bytes: recent.back()?.1.end() - first.position() })
+            Some(CachedStream { addresses: *start..end, bytes: recent.back()?.1.end() - first.position() })
         };
-        self.reads.recent.borrow().iter().zip(self.lanes.durable()).filter_map(lane).collect()
+        self.reads.recent.borrow().iter().zip(self.streams.durable()).filter_map(stream).collect()
     }
 
     /// Returns a test of whether an address may be in an entry that is in memory.
     pub(crate) fn cached(&self) -> impl Fn(Address) -> bool + use<> {
-        let mut from = self.lanes.durable();
+        let mut from = self.streams.durable();
         for (from, recent) in from.iter_mut().zip(self.reads.recent.borrow_mut().iter_mut()) {
             while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
             *from = recent.front().map_or(*from, |(address, _)| *address);
@@ -96,12 +97,12 @@ impl Journal {
 
     /// Bytes of one entry that this process has appended, if they are still in memory.
     fn appended(&self, address: Address, len: usize) -> Option<Bytes> {
-        let (lane, lanes) = (usize::from(address.chain().lane), self.lanes.all());
-        let tail = lanes.get(lane).filter(|lane| lane.chain().id() == address.chain())?.tail();
+        let (stream, streams) = (usize::from(address.chain().stream), self.streams.all());
+        let tail = streams.get(stream).filter(|stream| stream.chain().id() == address.chain())?.tail();
         if address >= tail.durable() {
             return tail.bytes(address, len);
         }
-        let recent = &self.reads.recent.borrow()[lane];
+        let recent = &self.reads.recent.borrow()[stream];
         // Most readers want the last entries, and a binary search would miss the processor's caches at each step.
         let is_before = |(start, _): &RecentEntry| *start <= address;
         let near = recent.iter().rev().take(NEAR_ENTRIES).find(|it| is_before(it));
@@ -126,17 +127,17 @@ impl Journal {
         let (Range { start: mut end, end: to }, mut small) = (positions, BytesMut::new());
         let mut entries = layout.entries_from(end).take_while(|entry| entry.position < to).peekable();
         while let Some(first) = entries.next()
-            && let Some(extent) = first.extent.filter(|_| (first.position..first.end()).contains(&end))
+            && let Some(location) = first.location.filter(|_| (first.position..first.end()).contains(&end))
         {
-            // Pieces that touch each other are in the same entry, because a directory lies between two entries.
-            let mut last = (first.end(), extent.end());
+            // Fragments that touch each other are in the same entry, because a directory lies between two entries.
+            let mut last = (first.end(), location.end());
             while let Some(next) =
-                entries.next_if(|it| it.extent.is_some_and(|next| (it.position, next.address) == last))
+                entries.next_if(|it| it.location.is_some_and(|next| (it.position, next.address) == last))
             {
                 last = (next.end(), last.1.plus((next.end() - next.position) as usize));
             }
             let (skipped, len) = ((end - first.position) as usize, (last.0.min(to).max(end) - end) as usize);
-            let Some(bytes) = self.appended(extent.address.plus(skipped), len) else { break };
+            let Some(bytes) = self.appended(location.address.plus(skipped), len) else { break };
             end += bytes.len() as u64;
             if len < SHARED_BYTES_MIN && (!small.is_empty() || entries.peek().is_some()) {
                 small.reserve((len + to.saturating_sub(end) as usize).min(SHARED_BYTES_MIN));
@@ -154,25 +155,30 @@ impl Journal {
         end
     }
 
-    /// Reads pieces. Returns the bytes of each, or `None` if the journal has lost them or has other bytes there. Also
+    /// Reads fragments. Returns the bytes of each, or `None` if the journal has lost them or has other bytes there. Also
     /// returns the number of reads that it took.
     ///
     /// # Errors
     /// There are no file descriptors left.
-    pub(crate) async fn read_pieces(&self, extents: &[Extent]) -> Result<(Vec<Option<Bytes>>, u32), IoError> {
-        let mut found: Vec<_> = extents.iter().map(|it| self.appended(it.address, it.len as usize)).collect();
+    pub(crate) async fn read_fragments(
+        &self,
+        locations: &[Location],
+    ) -> Result<(Vec<Option<Bytes>>, u32), IoError> {
+        let mut found: Vec<_> =
+            locations.iter().map(|it| self.appended(it.address, it.len as usize)).collect();
         let missing = |found: &[Option<Bytes>]| -> Vec<usize> {
             (0..found.len()).filter(|index| found[*index].is_none()).collect()
         };
         let mut reads = 0;
         for index in missing(&found) {
-            found[index] = self.preloads.find(extents[index]).filter(|bytes| extents[index].matches(bytes));
+            found[index] =
+                self.preloads.find(locations[index]).filter(|bytes| locations[index].matches(bytes));
         }
-        // A bad sector between two pieces fails their common read, so the second attempt reads each piece alone.
+        // A bad sector between two fragments fails their common read, so the second attempt reads each fragment alone.
         for gap in [Some(GAP_BYTES_MAX), None] {
             let mut ranges = missing(&found)
                 .into_iter()
-                .map(|index| (index, extents[index].address..extents[index].end()));
+                .map(|index| (index, locations[index].address..locations[index].end()));
             let planned = match gap {
                 Some(gap) => merge_reads(&mut ranges, gap, READ_BYTES_MAX),
                 None => ranges.map(|(index, range)| (range, vec![index])).collect(),
@@ -181,10 +187,10 @@ impl Journal {
                 let outcomes = self.read_ranges(some.iter().map(|(range, _)| range.clone())).await?;
                 for ((range, indexes), bytes) in some.iter().zip(outcomes) {
                     for &index in indexes {
-                        let from = (extents[index].address.position - range.start.position) as usize;
-                        let piece = bytes.get(from..from + extents[index].len as usize);
+                        let from = (locations[index].address.position - range.start.position) as usize;
+                        let fragment = bytes.get(from..from + locations[index].len as usize);
                         found[index] =
-                            piece.filter(|it| extents[index].matches(it)).map(|it| bytes.slice_ref(it));
+                            fragment.filter(|it| locations[index].matches(it)).map(|it| bytes.slice_ref(it));
                     }
                 }
                 reads += some.len() as u32;
@@ -226,12 +232,10 @@ impl Journal {
         Ok(Some(file))
     }
 
-    /// Closes the files that weren't read since the last call, and forgets the readers that have gone. An open file keeps
-    /// its space after it was removed.
+    /// Closes the files that weren't read since the last call. An open file keeps its space after it was removed.
     pub(crate) fn tick(&self) {
         self.reads.open.borrow_mut().retain(|_, (_, is_used)| std::mem::take(is_used));
 
-        self.tick_sweeps();
         self.searches.tick();
     }
 
@@ -245,7 +249,7 @@ impl Journal {
         if !self.cached()(start) {
             return Vec::new();
         }
-        let recent = &self.reads.recent.borrow()[usize::from(start.chain().lane)];
+        let recent = &self.reads.recent.borrow()[usize::from(start.chain().stream)];
         let entries = recent.range(recent.partition_point(|(at, _)| *at <= start).saturating_sub(1)..);
         entries.take_while(|(at, _)| *at < end).filter_map(|(at, range)| Some((*at, range.peek()?))).collect()
     }

@@ -1,16 +1,17 @@
-//! The entries of a lane that aren't durable yet. Each batch is copied once, from the receive buffer into the aligned
+//! The entries of a stream that aren't durable yet. Each batch is copied once, from the receive buffer into the aligned
 //! buffer of an entry. That buffer is written to the disk, and then serves readers as part of the cache.
 
-use super::{Chain, Lane, Unwritten};
+use super::backlog::Backlog;
+use super::chain::{Chain, Stream};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, SealedBuf, WriteBuf};
 use ringlog_log::journal::{
-    Address, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, Generation, HEAD_BYTES_MAX, LANES,
-    PIECE_BYTES_MAX, Part, Piece,
+    Address, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, FRAGMENT_BYTES_MAX, Fragment, Generation,
+    HEAD_BYTES_MAX, Part, STREAMS,
 };
-use ringlog_log::layout::{Extent, Layout};
+use ringlog_log::layout::{Layout, Location};
 use ringlog_log::segment::SegmentHeader;
 use ringlog_wire::batch::crc_of_whole;
 use std::collections::VecDeque;
@@ -46,8 +47,8 @@ pub(crate) struct Appended<'a> {
     /// The batch's header, and the rest.
     pub(crate) batch: [&'a [u8]; 2],
     pub(crate) end: BatchEnd,
-    pub(crate) begins_span: bool,
-    /// The log's last entry, if that is in another lane and isn't durable.
+    pub(crate) begins_extent: bool,
+    /// The log's last entry, if that is in another stream and isn't durable.
     pub(crate) after: Option<Address>,
 }
 
@@ -71,9 +72,9 @@ pub(crate) struct Entry {
     directory: Directory,
     /// For each part, the end of its last complete batch.
     ends: Vec<Option<BatchEnd>>,
-    /// For each other lane, an entry that must be durable before this entry is written. A restart would otherwise find
+    /// For each other stream, an entry that must be durable before this entry is written. A restart would otherwise find
     /// later batches of a log without its earlier batches.
-    after: [Option<Address>; LANES],
+    after: [Option<Address>; STREAMS],
 }
 
 impl Entry {
@@ -81,9 +82,9 @@ impl Entry {
         self.address
     }
 
-    /// Whether the entry has to wait for an entry of another lane.
-    pub(crate) fn follows_other(&self, lanes: &[Lane]) -> bool {
-        self.after.iter().zip(lanes).any(|(after, it)| *after >= Some(it.tail().durable))
+    /// Whether the entry has to wait for an entry of another stream.
+    pub(crate) fn follows_other(&self, streams: &[Stream]) -> bool {
+        self.after.iter().zip(streams).any(|(after, it)| *after >= Some(it.tail().durable))
     }
 
     /// The size in the file, as it is now.
@@ -95,8 +96,8 @@ impl Entry {
         self.address.plus(self.size())
     }
 
-    pub(crate) fn pieces(&self) -> usize {
-        self.directory.pieces.len()
+    pub(crate) fn fragments(&self) -> usize {
+        self.directory.fragments.len()
     }
 
     /// The parts in which a batch ends, each with the end of its last batch.
@@ -112,16 +113,16 @@ impl Entry {
         }
     }
 
-    /// The bytes that another piece may have.
+    /// The bytes that another fragment may have.
     fn room(&self) -> usize {
         self.size_max.saturating_sub(self.filled + self.directory.size() + Directory::GROWTH_BYTES_MAX)
     }
 
-    /// Copies `piece.len` bytes from the start of `rest` to the end of the data.
-    fn push(&mut self, files: &Files, piece: Piece, rest: &mut [&[u8]; 2]) -> Extent {
+    /// Copies `fragment.len` bytes from the start of `rest` to the end of the data.
+    fn push(&mut self, files: &Files, fragment: Fragment, rest: &mut [&[u8]; 2]) -> Location {
         let from = self.filled;
-        self.directory.pieces.push(piece);
-        self.filled += piece.len as usize;
+        self.directory.fragments.push(fragment);
+        self.filled += fragment.len as usize;
         let size = self.size();
         assert!(size <= self.size_max, "an entry stays within its room");
         let Buffer::Open(buf) = &mut self.buffer else { unreachable!("a sealed entry takes no batches") };
@@ -138,16 +139,17 @@ impl Entry {
             filled.copy_from_slice(now);
         }
         let (address, bytes) = (self.address.plus(from), &buf.bytes()[from..self.filled]);
-        let extent = match piece.begins_batch && piece.ends_batch {
-            true => Extent { address, len: piece.len, crc: crc_of_whole(bytes) },
-            false => Extent::of(address, bytes),
+        let location = if fragment.begins_batch && fragment.ends_batch {
+            Location { address, len: fragment.len, crc: crc_of_whole(bytes) }
+        } else {
+            Location::of(address, bytes)
         };
-        self.directory.pieces.last_mut().expect("it was just added").crc = extent.crc;
-        extent
+        self.directory.fragments.last_mut().expect("it was just added").crc = location.crc;
+        location
     }
 }
 
-/// The end of a lane.
+/// The end of a stream.
 pub(crate) struct Tail {
     files: Files,
     entry_bytes_max: usize,
@@ -157,7 +159,7 @@ pub(crate) struct Tail {
     sealed: usize,
     /// The address below which all entries are durable.
     durable: Address,
-    /// The address below which all pieces belong to durable batches. It lags while a divided batch isn't durable, and no
+    /// The address below which all fragments belong to durable batches. It lags while a divided batch isn't durable, and no
     /// checkpoint covers the entries from there on.
     settled: Address,
     /// The last entry that became durable, with its size. Its lists are used again.
@@ -166,16 +168,11 @@ pub(crate) struct Tail {
     passed_bytes: u64,
     /// The size of the largest recent entry. It fades with each further entry.
     peak_bytes: usize,
-    unwritten: Rc<Unwritten>,
+    backlog: Rc<Backlog>,
 }
 
 impl Tail {
-    pub(super) fn new(
-        files: &Files,
-        chain: ChainId,
-        entry_bytes_max: usize,
-        unwritten: Rc<Unwritten>,
-    ) -> Self {
+    pub(super) fn new(files: &Files, chain: ChainId, entry_bytes_max: usize, backlog: Rc<Backlog>) -> Self {
         let (files, entries) = (files.clone(), VecDeque::new());
         let (durable, settled) = (chain.start(), chain.start());
         Tail {
@@ -188,7 +185,7 @@ impl Tail {
             last: None,
             passed_bytes: 0,
             peak_bytes: 0,
-            unwritten,
+            backlog,
         }
     }
 
@@ -200,7 +197,7 @@ impl Tail {
         self.settled
     }
 
-    /// How far the lane has come in this run, to within an entry.
+    /// How far the stream has come in this run, to within an entry.
     pub(crate) fn passed_bytes(&self) -> u64 {
         self.passed_bytes
     }
@@ -252,36 +249,37 @@ impl Tail {
                 Some((address, part)) if address == entry.address => part,
                 _ => u16::try_from(entry.ends.len()).expect("an entry has room for fewer parts"),
             };
-            let now = left.min(entry.room()).min(PIECE_BYTES_MAX);
+            let now = left.min(entry.room()).min(FRAGMENT_BYTES_MAX);
             if it.slot.replace((entry.address, part)) != *it.slot {
                 let (segment, generation, position) = (it.segment, it.generation, it.layout.end());
                 entry.directory.parts.push(Part { segment, generation, position, next: None });
                 entry.ends.push(None);
             }
             if let Some(after) = it.after {
-                assert_ne!(after.chain(), entry.address.chain(), "an entry waits only for other lanes");
-                let known = &mut entry.after[usize::from(after.chain().lane)];
+                assert_ne!(after.chain(), entry.address.chain(), "an entry waits only for other streams");
+                let known = &mut entry.after[usize::from(after.chain().stream)];
                 *known = it.after.max(*known);
             }
             let (begins_batch, ends_batch) = (left == len, left == now);
-            let piece = Piece {
+            let fragment = Fragment {
                 part,
                 begins_batch,
                 ends_batch,
-                len: now.try_into().expect("a piece is small"),
+                len: now.try_into().expect("a fragment is small"),
                 crc: 0,
             };
-            let extent = entry.push(&self.files, piece, &mut rest);
-            let continues = !(it.begins_span && begins_batch);
-            it.layout.push_beyond(extent, |files| continues && chain.keeps_files_after(files.start().number));
+            let location = entry.push(&self.files, fragment, &mut rest);
+            let continues = !(it.begins_extent && begins_batch);
+            it.layout
+                .push_beyond(location, |files| continues && chain.keeps_files_after(files.start().number));
             if ends_batch {
                 entry.directory.parts[usize::from(part)].next = Some(it.end.next);
                 entry.ends[usize::from(part)] = Some(it.end);
             }
-            self.unwritten.add_piece(now);
+            self.backlog.add_fragment(now);
             (left, least) = (left - now, 1);
         }
-        assert!(rest.iter().all(|slice| slice.is_empty()), "the pieces have the whole batch");
+        assert!(rest.iter().all(|slice| slice.is_empty()), "the fragments have the whole batch");
     }
 
     /// Begins an entry that is about to get `bytes` bytes, and has room for at least `least` of them. Its buffer has
@@ -298,7 +296,7 @@ impl Tail {
         directory.previous_follows = if is_listed { before.follows } else { follows };
         (directory.previous, directory.follows, directory.oldest) = (previous, follows, chain.oldest());
         directory.parts.clear();
-        directory.pieces.clear();
+        directory.fragments.clear();
         ends.clear();
         let needed = ENTRY_HEADER_BYTES + directory.size() + Directory::GROWTH_BYTES_MAX + least;
         let (address, room) = chain.place(follows, needed);
@@ -349,15 +347,16 @@ impl Tail {
         let entry =
             self.entries.pop_front_if(|it| matches!(it.buffer, Buffer::Sealed { is_written: true, .. }))?;
         assert_eq!(entry.directory.follows, self.durable, "entries become durable in order");
-        match entry.directory.pieces.iter().rfind(|piece| piece.begins_batch || piece.ends_batch) {
-            Some(piece) if piece.ends_batch => self.settled = entry.end(),
+        match entry.directory.fragments.iter().rfind(|fragment| fragment.begins_batch || fragment.ends_batch)
+        {
+            Some(fragment) if fragment.ends_batch => self.settled = entry.end(),
             Some(_) => self.settled = self.durable,
             None => {}
         }
         (self.sealed, self.durable) = (self.sealed - 1, entry.end());
         assert!(self.settled <= self.durable, "only durable entries are settled");
         assert!(!self.is_empty() || self.settled == self.durable, "the last entry ends with a whole batch");
-        self.unwritten.note_durable(entry.filled - ENTRY_HEADER_BYTES);
+        self.backlog.note_durable(entry.filled - ENTRY_HEADER_BYTES);
         Some(entry)
     }
 

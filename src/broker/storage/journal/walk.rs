@@ -1,12 +1,13 @@
 //! Finds the entries of a journal's file without its index, and steps over what is damaged or unreadable.
 
-use super::{Journal, ReadGate};
-use crate::log::open_if_present;
+use super::Journal;
+use super::gate::ReadGate;
+use crate::files::open_if_present;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_io::{File, IoError};
 use ringlog_log::journal::{FileId, FoundEntry, JournalName, JournaledLog};
-use ringlog_log::layout::Extent;
+use ringlog_log::layout::Location;
 use ringlog_log::segment::{SegmentHeader, block_floor};
 use std::rc::Rc;
 
@@ -60,7 +61,7 @@ impl Walk {
         self.size
     }
 
-    /// The next entry that begins below the position `limit`. With `reads_data` its pieces are verified.
+    /// The next entry that begins below the position `limit`. With `reads_data` its fragments are verified.
     pub(crate) async fn next(&mut self, limit: u64, reads_data: bool) -> Option<FoundEntry> {
         let mut step = if reads_data { READ_BYTES_MAX } else { HOP_BYTES };
         while self.at < self.size.min(limit) {
@@ -91,10 +92,10 @@ impl Walk {
         None
     }
 
-    /// The bytes of a piece of the last entry; none unless its data was read.
-    pub(crate) fn bytes_of(&self, extent: Extent) -> &[u8] {
-        let from = u64::from(extent.address.position).checked_sub(self.start).map(index);
-        from.and_then(|from| self.window.get(from..from + extent.len as usize)).unwrap_or_default()
+    /// The bytes of a fragment of the last entry; none unless its data was read.
+    pub(crate) fn bytes_of(&self, location: Location) -> &[u8] {
+        let from = u64::from(location.address.position).checked_sub(self.start).map(index);
+        from.and_then(|from| self.window.get(from..from + location.len as usize)).unwrap_or_default()
     }
 
     /// The `len` bytes at a position, or fewer at the end of the file. Reads have `step` bytes.
@@ -156,11 +157,11 @@ impl Journal {
         let walk = Walk::new(file, Some(manifest.journal), id).await?;
         // Entries after the end of a chain were never acknowledged.
         let mut ends =
-            self.lanes.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
+            self.streams.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
         Ok(Some((walk, ends.find(|end| end.file == id).map_or(u64::MAX, |end| end.position.into()))))
     }
 
-    /// Searches the directories of all entries in some files for pieces of a partition, as far as `is_wanted` takes their
+    /// Searches the directories of all entries in some files for fragments of a partition, as far as `is_wanted` takes their
     /// segment and position. That takes a read for each entry, so it is only for a segment that has lost its index.
     ///
     /// # Errors

@@ -2,20 +2,17 @@
 //! renamed over the old one. Only one checkpoint of a partition is written at a time. Whatever depends on it, such as the
 //! removal of files, happens afterwards.
 
+use super::PartitionLog;
+use super::contents::LogContents;
 use super::segment::Segment;
-use super::{PartitionLog, StorageError};
-use crate::files::{read_whole, remove_if_exists, shares_flush, write_at, write_whole};
+use super::source::SegmentFiles;
+use super::status::{Claim, Work};
+use crate::files::{StorageError, remove_if_exists, shares_flush, write_at, write_whole};
 use crate::journal::{Covering, Journal};
-use crate::read_errors::is_unreadable;
-use crate::source::SegmentFiles;
-use crate::status::{Claim, Work};
 use ringlog_base::{Offset, TopicPartition, join_all};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
-use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::PAGE_BYTES;
-use ringlog_log::producers::ProducerStates;
-use ringlog_log::state::RecoveredState;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -62,44 +59,49 @@ pub(crate) struct CheckpointJob {
 
 impl PartitionLog {
     /// The state of the durable part of the log. All index entries that no page has are in the checkpoint itself.
-    pub(super) fn checkpoint(
-        &self,
-        producers: &ProducerStates,
-        epochs: &EpochCache,
-        high_watermark: Offset,
-    ) -> Checkpoint {
+    pub(super) fn checkpoint(&self, contents: &dyn LogContents) -> Checkpoint {
         let durable = self.durable.max(self.log_start);
         // Records after this offset may be lost in a crash, and another leader may then write there in another epoch.
-        let mut epochs = epochs.clone();
+        let mut epochs = contents.epochs().clone();
         epochs.truncate_end(durable);
         Checkpoint {
             log_start: self.log_start,
             local_start: self.log_start,
             durable,
-            producers: producers.as_of(durable),
+            producers: contents.producers().as_of(durable),
             epochs,
             segments: self.segments.iter().map_while(Segment::stored).collect(),
             first_dirty: self.first_dirty,
-            high_watermark: high_watermark.min(durable),
+            high_watermark: contents.high_watermark().min(durable),
             generation: self.generation,
-            covered: self.journal.lanes.settled(),
+            covered: self.journal.streams.settled(),
             is_truncating: false,
         }
     }
 
+    /// Whether the last checkpoint covers the whole log.
+    #[must_use]
+    pub(crate) fn is_checkpointed(&self) -> bool {
+        self.holds.is_empty()
+            && self.obsolete_files.is_empty()
+            && self.checkpointed.log_start == self.log_start
+&& !self.checkpointed.has_old_pages
+            && self.checkpointed.first_dirty == self.first_dirty
+            // This offset can lag even without new appends, because recovery after a crash finds durable records that
+            // no checkpoint covers.
+            && self.checkpointed.durable >= self.durable
+    }
+}
+
+impl CheckpointJob {
     /// Begins a checkpoint of the durable part of the log.
-    pub(crate) fn begin_checkpoint(
-        &mut self,
-        producers: &ProducerStates,
-        epochs: &EpochCache,
-        high_watermark: Offset,
-    ) -> CheckpointJob {
-        assert!(!self.status.has(Work::Checkpoint), "an older checkpoint never replaces a newer one");
-        assert!(!self.is_truncating(), "a truncation writes its own checkpoints");
-        let (mut checkpoint, mut pages) = (self.checkpoint(producers, epochs, high_watermark), Vec::new());
-        for (stored, Segment { files, .. }) in checkpoint.segments.iter_mut().zip(&self.segments) {
+    pub(crate) fn begin(log: &mut PartitionLog, contents: &dyn LogContents) -> Self {
+        assert!(!log.status.has(Work::Checkpoint), "an older checkpoint never replaces a newer one");
+        assert!(!log.is_truncating(), "a truncation writes its own checkpoints");
+        let (mut checkpoint, mut pages) = (log.checkpoint(contents), Vec::new());
+        for (stored, Segment { files, .. }) in checkpoint.segments.iter_mut().zip(log.segments.iter()) {
             let (layout, first) = (&mut stored.layout, files.layout().pages());
-            let bytes = layout.page_out(files.id(), stored.info.end, self.journal.limits().inline_entries());
+            let bytes = layout.page_out(files.id(), stored.info.end, log.journal.limits().inline_entries());
             if !bytes.is_empty() {
                 pages.push(NewPages {
                     files: files.clone(),
@@ -111,65 +113,32 @@ impl PartitionLog {
         }
         let mut job = CheckpointJob {
             pages,
-            receipt: Some((self.journal.clone(), self.key, checkpoint.receipt())),
-            _claim: Some(self.status.claim(Work::Checkpoint)),
-            ..CheckpointJob::of(&self.dir, self.key, &checkpoint)
+            receipt: Some((log.journal.clone(), log.key, checkpoint.receipt())),
+            _claim: Some(log.status.claim(Work::Checkpoint)),
+            ..CheckpointJob::of(&log.dir, log.key, &checkpoint)
         };
-        job.covering = self.holds.begin_covering(&self.journal, self.is_durable());
-        job.outcome.has_marker = self.checkpointed.has_marker;
+        job.covering = log.holds.begin_covering(&log.journal, log.is_durable());
+        job.outcome.has_marker = log.checkpointed.has_marker;
         // A sort in progress may still create the file of a segment that was removed.
-        if !self.status.has(Work::Sort) {
-            job.obsolete_files = std::mem::take(&mut self.obsolete_files);
+        if !log.status.has(Work::Sort) {
+            job.obsolete_files = std::mem::take(&mut log.obsolete_files);
         }
         job
     }
 
-    /// Makes void all pieces in the journal that the log doesn't have now. Call this before the first append.
-    ///
-    /// # Errors
-    /// The checkpoint can't be written, and the log must not be used.
-    pub(crate) async fn begin_generation(&mut self, state: &RecoveredState) -> Result<(), StorageError> {
-        self.generation = self.journal.lanes.generation_after(self.generation);
-        let mut job = self.begin_checkpoint(&state.producers, &state.epochs, state.high_watermark);
-        job.run(&self.journal.files).await?;
-        self.end_checkpoint(job);
-        Ok(())
-    }
-
     /// Updates the log's state after an attempt. The next checkpoint removes the obsolete files that are left.
-    pub(crate) fn end_checkpoint(&mut self, job: CheckpointJob) {
-        assert!(self.status.has(Work::Checkpoint), "a checkpoint ends in the log that began it");
-        self.obsolete_files.extend(job.obsolete_files);
-        if job.is_durable {
-            self.checkpointed = job.outcome;
-            self.holds.end_covering(job.covering);
-            for NewPages { files, outcome: (pages, end), .. } in job.pages {
+    pub(crate) fn end(self, log: &mut PartitionLog) {
+        assert!(log.status.has(Work::Checkpoint), "a checkpoint ends in the log that began it");
+        log.obsolete_files.extend(self.obsolete_files);
+        if self.is_durable {
+            log.checkpointed = self.outcome;
+            log.holds.end_covering(self.covering);
+            for NewPages { files, outcome: (pages, end), .. } in self.pages {
                 files.layout_mut().note_paged(pages, end);
             }
         }
     }
 
-    /// Whether the last checkpoint covers the whole log.
-    #[must_use]
-    pub(crate) fn is_checkpointed(&self) -> bool {
-        self.holds.is_empty()
-            && self.obsolete_files.is_empty()
-            && self.checkpointed.log_start == self.log_start
-&& !self.checkpointed.has_old_pages
-            && self.is_first_dirty_checkpointed()
-            // This offset can lag even without new appends, because recovery after a crash finds durable records that
-            // no checkpoint covers.
-            && self.checkpointed.durable >= self.durable
-    }
-
-    /// Whether the last checkpoint has the current first dirty offset.
-    #[must_use]
-    pub(crate) fn is_first_dirty_checkpointed(&self) -> bool {
-        self.checkpointed.first_dirty == self.first_dirty
-    }
-}
-
-impl CheckpointJob {
     /// Writes a checkpoint that needs no new pages.
     pub(super) fn of(dir: &Path, key: TopicPartition, checkpoint: &Checkpoint) -> Self {
         let Checkpoint { log_start, durable, first_dirty, .. } = *checkpoint;
@@ -253,23 +222,6 @@ impl CheckpointJob {
         }
         Ok(())
     }
-}
-
-/// Reads the checkpoint. `None` if the log has no checkpoint.
-pub(crate) async fn read_checkpoint(
-    files: &Files,
-    dir: &Path,
-    key: TopicPartition,
-) -> Result<Option<Checkpoint>, StorageError> {
-    let path = dir.join(CHECKPOINT_FILE_NAME);
-    let read = async { read_whole(&files.open(&path).await?).await };
-    let decoded = match read.await {
-        Ok(bytes) => Checkpoint::decode(bytes, key).ok(),
-        Err(IoError::NotFound(_)) => return Ok(None),
-        Err(error) if is_unreadable(&error) => None,
-        Err(error) => return Err(error.into()),
-    };
-    decoded.map(Some).ok_or(StorageError::Corrupt { path, position: 0 })
 }
 
 /// Writes the checkpoints of several partitions, and returns an outcome for each. Many checkpoints share two flushes of

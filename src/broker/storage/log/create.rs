@@ -1,8 +1,9 @@
 //! Creates the directory of a new log.
 
 use super::checkpoint::CheckpointJob;
-use super::{LogPlace, NotRecovered, OpenLog, PartitionLog, RecoveredLog, StorageError};
-use crate::files::{remove_dir_if_exists, sync_parent};
+use super::found::LogPlace;
+use super::recover::{NotRecovered, OpenLog, RecoveredLog};
+use crate::files::{StorageError, create_durable_dir, remove_dir_if_exists, sync_parent};
 use crate::journal::{Journal, UNFINISHED_EXTENSION};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
@@ -10,7 +11,7 @@ use ringlog_log::journal::Generation;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-impl PartitionLog {
+impl RecoveredLog {
     /// Creates a partition's directory and an empty log. It has no files until it needs them.
     ///
     /// # Errors
@@ -37,11 +38,6 @@ pub(crate) async fn create_log_dirs(files: &Files, parent: &Path, dirs: &[PathBu
         files.create_dir(dir).await?;
     }
     if dirs.is_empty() { Ok(()) } else { files.sync_dir(parent).await }
-}
-
-pub(crate) async fn create_durable_dir(files: &Files, dir: &Path) -> Result<(), IoError> {
-    files.create_dir(dir).await?;
-    sync_parent(files, dir).await
 }
 
 /// Creates a log's directory with its first files, which a restart never finds without them. The generation in its

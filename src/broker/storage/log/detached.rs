@@ -1,18 +1,19 @@
 //! A log that isn't open, but still has bytes in the journal: it waits for a repair, couldn't be opened, or was set
-//! aside. Nobody writes its checkpoints, so it can't give up parts of its spans. It is sorted as a whole instead.
+//! aside. Nobody writes its checkpoints, so it can't give up parts of its extents. It is sorted as a whole instead.
 
-use super::checkpoint::{CheckpointJob, read_checkpoint};
+use super::PartitionLog;
+use super::checkpoint::CheckpointJob;
 use super::found::{FoundLog, FoundSegment, LogPlace, write_durable_note};
 use super::salvage::{Salvaged, salvage};
 use super::segment::Segment;
-use super::sort::{SortJob, Wanted};
-use super::{PartitionLog, StorageError};
+use super::sort::{SortJob, SortRange};
+use super::status::Claim;
+use crate::files::{StorageError, read_checkpoint};
 use crate::journal::{Holds, Journal, LOST_FILE_NAME, may_concern};
-use crate::status::Claim;
 use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::checkpoint::Checkpoint;
-use ringlog_log::layout::Span;
+use ringlog_log::layout::Extent;
 use std::cell::{Ref, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -30,30 +31,29 @@ pub(crate) struct DetachedLog {
     holds: RefCell<Holds>,
 }
 
-impl PartitionLog {
+impl DetachedLog {
     /// Closes the log. Its batches that aren't durable yet are dropped.
-    pub(crate) fn detach(self) -> DetachedLog {
-        let is_covered = |segment: &Segment| segment.next <= self.checkpointed.durable;
-        let covered_end = |segment: &Segment| match is_covered(segment) {
-            true => segment.end,
-            false => {
-                segment.layout().find(|it| it.offset <= self.checkpointed.durable).map_or(0, |it| it.position)
+    pub(crate) fn of(log: PartitionLog) -> Self {
+        let is_covered = |segment: &Segment| segment.next <= log.checkpointed.durable;
+        let covered_end = |segment: &Segment| {
+            if is_covered(segment) {
+                segment.end
+            } else {
+                segment.layout().find(|it| it.offset <= log.checkpointed.durable).map_or(0, |it| it.position)
             }
         };
-        let segments = self.segments.iter().map(|segment| (segment.clone(), covered_end(segment))).collect();
+        let segments = log.segments.iter().map(|segment| (segment.clone(), covered_end(segment))).collect();
         DetachedLog {
-            journal: self.journal,
-            dir: self.dir,
-            key: self.key,
+            journal: log.journal,
+            dir: log.dir,
+            key: log.key,
             segments,
-            durable: self.durable,
+            durable: log.durable,
             has_lost_checkpoint: false,
-            holds: self.holds.into(),
+            holds: log.holds.into(),
         }
     }
-}
 
-impl DetachedLog {
     /// Finds a log by its directory. `None` if that takes a search of the journal, and `may_search` forbids it.
     ///
     /// # Errors
@@ -79,8 +79,9 @@ impl DetachedLog {
         files.sync_dir(place.dir).await?;
         let found = found.with_segments(journal, place).await?;
         check_reads(&found)?;
-        let holds =
-            Holds::new(found.segments.iter().any(|it| !it.pieces.is_empty()) && !found.has_lost_checkpoint);
+        let holds = Holds::new(
+            found.segments.iter().any(|it| !it.fragments.is_empty()) && !found.has_lost_checkpoint,
+        );
         let whole = |FoundSegment { mut segment, .. }: FoundSegment| {
             let (covered_end, end) = (segment.end, segment.layout().end());
             (segment.end, segment.durable.end) = (end, end);
@@ -119,14 +120,14 @@ impl DetachedLog {
         self.holds.borrow()
     }
 
-    pub(crate) fn for_each_span(&self, mut visit: impl FnMut(&Span)) {
-        self.segments.iter().for_each(|(segment, _)| segment.layout().spans().iter().for_each(&mut visit));
+    pub(crate) fn for_each_extent(&self, mut visit: impl FnMut(&Extent)) {
+        self.segments.iter().for_each(|(segment, _)| segment.layout().extents().iter().for_each(&mut visit));
     }
 
     /// The bytes that are only in the journal.
     pub(crate) fn unsorted_bytes(&self) -> u64 {
         let mut bytes = 0;
-        self.for_each_span(|span| bytes += span.bytes());
+        self.for_each_extent(|extent| bytes += extent.bytes());
         bytes
     }
 
@@ -162,7 +163,7 @@ impl DetachedLog {
         position: u64,
         skips_unreadable: bool,
     ) -> Result<bool, StorageError> {
-        let wanted = [(segment, Wanted::From(position))].into_iter();
+        let wanted = [(segment, SortRange::From(position))].into_iter();
         let Some(mut job) = SortJob::new(&self.journal, wanted, u64::MAX, None) else { return Ok(true) };
         if skips_unreadable {
             job.skip_unreadable();
@@ -178,18 +179,18 @@ impl DetachedLog {
     pub(crate) fn begin_sort(&self, bytes_max: u64, claim: Claim) -> Option<SortJob> {
         SortJob::new(
             &self.journal,
-            self.segments.iter().map(|(segment, _)| (segment, Wanted::From(0))),
+            self.segments.iter().map(|(segment, _)| (segment, SortRange::From(0))),
             bytes_max,
             Some(claim),
         )
     }
 
-    /// Records that a job is durable. The journal may free the sorted pieces at once, although the checkpoint still
-    /// names them: a reader turns to the segment's file for each piece that the journal lacks. Returns whether the job
-    /// has changed a span.
+    /// Records that a job is durable. The journal may free the sorted fragments at once, although the checkpoint still
+    /// names them: a reader turns to the segment's file for each fragment that the journal lacks. Returns whether the job
+    /// has changed an extent.
     pub(crate) fn end_sort(&self, job: SortJob) -> bool {
-        let (sorted, _) = job.end();
-        sorted.iter().for_each(|span| self.journal.released.add(span));
+        let (sorted, _) = job.note_sorted();
+        sorted.iter().for_each(|extent| self.journal.released.add(extent));
         !sorted.is_empty()
     }
 
@@ -205,7 +206,7 @@ impl DetachedLog {
         watch.check(&|path| !self.has_lost_checkpoint && path.starts_with(&self.dir))?;
         let mut checkpoint = match stored {
             Ok(Some(checkpoint)) if !self.has_lost_checkpoint => {
-                if checkpoint.segments.iter().all(|it| it.layout.spans.is_empty()) {
+                if checkpoint.segments.iter().all(|it| it.layout.extents.is_empty()) {
                     return Ok(());
                 }
                 checkpoint
@@ -217,11 +218,11 @@ impl DetachedLog {
                 // The checkpoint must not be found without the marker.
                 files.sync_dir(&self.dir).await?;
                 let start = self.segments.first().map_or(0, |(first, _)| first.base);
-                let generation = self.journal.lanes.generation_after(Default::default());
+                let generation = self.journal.streams.generation_after(Default::default());
                 Checkpoint { log_start: start, local_start: start, generation, ..Checkpoint::default() }
             }
         };
-        checkpoint.segments.iter_mut().for_each(|segment| segment.layout.spans.clear());
+        checkpoint.segments.iter_mut().for_each(|segment| segment.layout.extents.clear());
         CheckpointJob::of(&self.dir, self.key, &checkpoint).run(files).await
     }
 

@@ -1,20 +1,18 @@
-//! Finds the segments of a log that isn't open, and the places of their bytes: from its checkpoint, from the pieces that
+//! Finds the segments of a log that isn't open, and the places of their bytes: from its checkpoint, from the fragments that
 //! follow the checkpoint in the journal, and from its files. Batches are read only if the checkpoint is lost, and no
 //! file is changed.
 
-use super::checkpoint::read_checkpoint;
 use super::scanner::read_header;
-use super::search::search;
 use super::segment::Segment;
-use crate::StorageError;
-use crate::journal::Journal;
+use crate::files::{StorageError, read_checkpoint};
+use crate::journal::{Journal, search};
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{Offset, Permit, SortedMap, TopicPartition};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt, StoredSegment};
-use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
-use ringlog_log::layout::Span;
+use ringlog_log::journal::{JournaledFragment, JournaledLog, JournaledSegment};
+use ringlog_log::layout::Extent;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
 use std::path::Path;
 use std::rc::Rc;
@@ -22,7 +20,7 @@ use std::rc::Rc;
 const START: u64 = SEGMENT_HEADER_BYTES as u64;
 
 /// The suffix of an empty marker file whose name records how far the log was durable. The file exists while the log
-/// isn't open, and the journal may forget its newest pieces.
+/// isn't open, and the journal may forget its newest fragments.
 const DURABLE_SUFFIX: &str = ".durable";
 
 pub(super) fn parse_durable_note(name: &str) -> Option<Offset> {
@@ -47,8 +45,8 @@ pub(super) struct FoundFile {
 pub(super) struct FoundSegment {
     /// It ends where its checkpoint does. Its layout goes on to the last byte that the journal or the file has.
     pub(super) segment: Segment,
-    /// The pieces that follow the checkpoint.
-    pub(super) pieces: Vec<JournaledPiece>,
+    /// The fragments that follow the checkpoint.
+    pub(super) fragments: Vec<JournaledFragment>,
     /// Whether the checkpoint covers the segment up to the start of the next segment.
     pub(super) is_covered: bool,
     /// `None` if the file is missing, or wasn't examined.
@@ -69,7 +67,7 @@ pub(super) struct FoundLog {
     pub(super) leftovers: Vec<String>,
     /// Everything below this offset was durable. The checkpoint's offset may be lower.
     pub(super) durable: Offset,
-    /// The next log that has lost its checkpoint waits until this log's pieces have left the memory.
+    /// The next log that has lost its checkpoint waits until this log's fragments have left the memory.
     search_turn: Option<Permit>,
 }
 
@@ -126,18 +124,17 @@ impl FoundLog {
         journal: &Rc<Journal>,
         place: LogPlace<'_>,
     ) -> Result<Self, StorageError> {
-        let journaled = match self.has_lost_checkpoint {
-            true => {
-                let (log, turn) = search(journal, place).await?;
-                self.search_turn = Some(turn);
-                self.checkpoint.generation = log.newest_generation().unwrap_or_default();
-                if let Some(receipt) = self.receipt.filter(|it| it.generation >= self.checkpoint.generation) {
-                    (self.checkpoint.generation, self.durable) =
-                        (receipt.generation, self.durable.max(receipt.durable));
-                }
-                self.remaining_segments(&log)
+        let journaled = if self.has_lost_checkpoint {
+            let (log, turn) = search(journal, place.dir, place.key).await?;
+            self.search_turn = Some(turn);
+            self.checkpoint.generation = log.newest_generation().unwrap_or_default();
+            if let Some(receipt) = self.receipt.filter(|it| it.generation >= self.checkpoint.generation) {
+                (self.checkpoint.generation, self.durable) =
+                    (receipt.generation, self.durable.max(receipt.durable));
             }
-            false => place.journaled.map(|log| log.since(&self.checkpoint)).unwrap_or_default(),
+            self.remaining_segments(&log)
+        } else {
+            place.journaled.map(|log| log.since(&self.checkpoint)).unwrap_or_default()
         };
         self.durable = journaled.iter().map(|segment| segment.next).fold(self.durable, Offset::max);
         let mut journaled: SortedMap<_, _> =
@@ -154,7 +151,7 @@ impl FoundLog {
                 }
                 (None, Some(stored)) if Some(stored.info.next_offset) == next_base => {
                     let segment = Segment::from_checkpoint(place.dir, &header, stored);
-                    FoundSegment { segment, pieces: Vec::new(), is_covered: true, file: None }
+                    FoundSegment { segment, fragments: Vec::new(), is_covered: true, file: None }
                 }
                 (None, _) => {
                     let journaled = journaled.remove(&base);
@@ -162,7 +159,8 @@ impl FoundLog {
                         Some(stored) => Segment::from_checkpoint(place.dir, &header, stored),
                         None => Segment::new(place.dir, journaled.as_ref().map_or(&header, |it| &it.header)),
                     };
-                    self.find_end(journal, segment, journaled.map(|it| it.pieces).unwrap_or_default()).await?
+                    self.find_end(journal, segment, journaled.map(|it| it.fragments).unwrap_or_default())
+                        .await?
                 }
             };
             self.segments.push(found);
@@ -171,8 +169,8 @@ impl FoundLog {
         Ok(self)
     }
 
-    /// Has the old batches of segments erased that a compaction or a repair has replaced since the checkpoint. No span
-    /// names these batches any more. `unused` has the pieces that no segment has taken.
+    /// Has the old batches of segments erased that a compaction or a repair has replaced since the checkpoint. No extent
+    /// names these batches any more. `unused` has the fragments that no segment has taken.
     fn release_replaced(
         &self,
         journal: &Journal,
@@ -181,24 +179,24 @@ impl FoundLog {
     ) {
         let is_kept = |stored: &&StoredSegment| has_name(names, SegmentName::plain(stored.info.base_offset));
         let replaced = self.checkpoint.segments.iter().filter(|it| !is_kept(it));
-        replaced.flat_map(|it| &it.layout.spans).for_each(|span| journal.released.add(span));
+        replaced.flat_map(|it| &it.layout.extents).for_each(|extent| journal.released.add(extent));
         journal
             .released
-            .add_files(unused.values().flat_map(|it| &it.pieces).map(|it| it.extent.address.file));
+            .add_files(unused.values().flat_map(|it| &it.fragments).map(|it| it.location.address.file));
     }
 
-    /// The segments that a log still has, of all whose pieces a search of the journal has found.
+    /// The segments that a log still has, of all whose fragments a search of the journal has found.
     fn remaining_segments(&self, log: &JournaledLog) -> Vec<JournaledSegment> {
         let mut segments = log.segments(|_| true);
-        // Segments that were deleted have left some of their pieces, among the pieces of other logs.
+        // Segments that were deleted have left some of their fragments, among the fragments of other logs.
         let has_file =
             |it: &JournaledSegment| self.has(&SegmentName::plain(it.header.base_offset).file_name());
         let first_file =
             self.names.iter().find_map(|name| SegmentName::parse(name)).map(|name| name.base_offset);
         let is_whole = |it: &JournaledSegment| {
-            it.pieces
+            it.fragments
                 .iter()
-                .try_fold(START, |at, piece| (piece.position == at).then(|| piece.end()))
+                .try_fold(START, |at, fragment| (fragment.position == at).then(|| fragment.end()))
                 .is_some()
         };
         let kept = segments
@@ -258,33 +256,33 @@ impl FoundLog {
             if sound.is_some() { next_offset <= self.checkpoint.durable } else { stored.is_some() };
         let segment =
             sound.map_or(segment, |(header, compacted)| Segment::from_compaction(dir, &header, compacted));
-        Ok(FoundSegment { segment, pieces: Vec::new(), is_covered, file })
+        Ok(FoundSegment { segment, fragments: Vec::new(), is_covered, file })
     }
 
-    /// Extends the layout of a segment by its pieces, and by what its file has between them and after them.
+    /// Extends the layout of a segment by its fragments, and by what its file has between them and after them.
     async fn find_end(
         &self,
         journal: &Rc<Journal>,
         mut segment: Segment,
-        mut pieces: Vec<JournaledPiece>,
+        mut fragments: Vec<JournaledFragment>,
     ) -> Result<FoundSegment, IoError> {
         let has_name = self.has(&SegmentName::plain(segment.base).file_name());
         let file = if has_name { examine(journal, &segment).await? } else { None };
         let own = file
             .and_then(|file| file.header)
             .filter(|it| (it.partition, it.base_offset) == (segment.header().partition, segment.base));
-        if let Some(own) = own.filter(|_| segment.is_empty() && pieces.is_empty()) {
+        if let Some(own) = own.filter(|_| segment.is_empty() && fragments.is_empty()) {
             (segment.created_ms, segment.has_offset_gaps) = (own.created_ms, own.has_offset_gaps);
         }
         if self.has_lost_checkpoint && own.is_some() {
-            drop_replaced(journal, &segment, &mut pieces).await?;
+            drop_replaced(journal, &segment, &mut fragments).await?;
         }
         let mut layout = segment.layout_mut();
-        pieces.retain(|piece| {
-            let follows = layout.is_stored() && piece.position >= layout.end();
+        fragments.retain(|fragment| {
+            let follows = layout.is_stored() && fragment.position >= layout.end();
             if follows {
-                layout.extend_in_file(piece.position);
-                layout.push_beyond(piece.extent, |files| journal.has_files(files));
+                layout.extend_in_file(fragment.position);
+                layout.push_beyond(fragment.location, |files| journal.has_files(files));
             }
             follows
         });
@@ -294,7 +292,7 @@ impl FoundLog {
             layout.extend_in_file(file.size);
         }
         drop(layout);
-        Ok(FoundSegment { segment, pieces, is_covered: false, file })
+        Ok(FoundSegment { segment, fragments, is_covered: false, file })
     }
 
     /// Whether a segment lacks a file that it needs, in its directory or in the journal. A file of the journal may be
@@ -305,8 +303,8 @@ impl FoundLog {
         if !segment.needed_paths().all(is_listed) {
             return Ok(true);
         }
-        let is_incomplete = |span: &&Span| !journal.has_files(span.files());
-        let end = segment.layout().spans().iter().rfind(is_incomplete).map(|span| span.positions.end);
+        let is_incomplete = |extent: &&Extent| !journal.has_files(extent.files());
+        let end = segment.layout().extents().iter().rfind(is_incomplete).map(|extent| extent.positions.end);
         match end {
             Some(end) => Ok(examine(journal, segment).await?.is_none_or(|file| file.size < end)),
             None => Ok(false),
@@ -319,22 +317,22 @@ fn has_name(names: &[SegmentName], name: SegmentName) -> bool {
     names.binary_search_by_key(&name.base_offset, |it| it.base_offset).is_ok_and(|at| names[at] == name)
 }
 
-/// Drops the pieces for which a segment's file has other bytes. They were truncated, and their successors were sorted.
+/// Drops the fragments for which a segment's file has other bytes. They were truncated, and their successors were sorted.
 async fn drop_replaced(
     journal: &Rc<Journal>,
     segment: &Segment,
-    pieces: &mut Vec<JournaledPiece>,
+    fragments: &mut Vec<JournaledFragment>,
 ) -> Result<(), IoError> {
     let Some(file) = segment.source(journal).file().await? else { return Ok(()) };
-    for piece in std::mem::take(pieces) {
-        let sorted = file.read(piece.position, piece.extent.len as usize).await.unwrap_or_default();
+    for fragment in std::mem::take(fragments) {
+        let sorted = file.read(fragment.position, fragment.location.len as usize).await.unwrap_or_default();
         // The file has zeros where nothing was sorted.
         let differs =
             |bytes: &Bytes| bytes.iter().zip(&sorted).any(|(own, other)| *other != 0 && own != other);
         if sorted.iter().all(|byte| *byte == 0)
-            || !journal.read_pieces(&[piece.extent]).await?.0.iter().flatten().any(differs)
+            || !journal.read_fragments(&[fragment.location]).await?.0.iter().flatten().any(differs)
         {
-            pieces.push(piece);
+            fragments.push(fragment);
         }
     }
     Ok(())

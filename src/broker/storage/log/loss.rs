@@ -2,14 +2,13 @@
 //! something.
 
 use super::scanner::{Expected, SegmentScanner};
-use super::{PartitionLog, StorageError};
-use crate::files::write_at;
-use crate::source::{ByteSource, SegmentSource};
+use super::source::{ByteSource, SegmentSource};
+use crate::files::{StorageError, write_at};
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::damage::loss_file_name;
+use ringlog_log::damage::{loss_file_name, parse_loss_file_name};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -25,7 +24,7 @@ pub(super) struct LostRange {
 }
 
 /// Reads the start of a part of a segment as it is on the disk, with zeros for what is unreadable. Unlike other readers,
-/// this gets the pieces of the journal that fail their CRC.
+/// this gets the fragments of the journal that fail their CRC.
 pub(super) async fn read_damaged(
     source: &Rc<SegmentSource>,
     positions: Range<u64>,
@@ -35,12 +34,13 @@ pub(super) async fn read_damaged(
     let mut scanner = SegmentScanner::new(source.clone(), (0, from), positions.end, expected);
     let mut bytes = scanner.read_raw(from, index(positions.end).min(READ_BYTES_MAX)).await?.to_vec();
     let to = from + bytes.len() as u64;
-    for piece in source.pieces(from..to).await.unwrap_or_default() {
-        let Some(extent) = piece.extent else { continue };
-        let into = &mut bytes[index(piece.position)..index(piece.end().min(to))];
+    for fragment in source.fragments(from..to).await.unwrap_or_default() {
+        let Some(location) = fragment.location else { continue };
+        let into = &mut bytes[index(fragment.position)..index(fragment.end().min(to))];
         if into.iter().all(|byte| *byte == 0) {
-            let skipped = usize::try_from(from.saturating_sub(piece.position)).expect("a piece is small");
-            let stored = source.journal().read_range(extent.address.plus(skipped)..extent.end()).await;
+            let skipped =
+                usize::try_from(from.saturating_sub(fragment.position)).expect("a fragment is small");
+            let stored = source.journal().read_range(location.address.plus(skipped)..location.end()).await;
             into.iter_mut().zip(stored.unwrap_or_default()).for_each(|(into, byte)| *into = byte);
         }
     }
@@ -86,19 +86,37 @@ pub(super) async fn copy_readable(from: &File, files: &Files, to: &File) -> Resu
     Ok(())
 }
 
-impl PartitionLog {
-    /// The offset ranges that this log has lost permanently, except those whose loss files the operator has removed.
-    #[must_use]
-    pub(crate) fn lost(&self) -> &[Range<Offset>] {
-        &self.lost
+/// The offsets that no replica had when they were found damaged. Each range has a file, which the operator may remove.
+#[derive(Clone, Default)]
+pub(crate) struct LostOffsets(Vec<Range<Offset>>);
+
+impl LostOffsets {
+    /// `names` is a listing of the log's directory.
+    pub(super) fn recorded_in(names: &[String]) -> Self {
+        LostOffsets(names.iter().filter_map(|name| parse_loss_file_name(name)).collect())
     }
 
-    pub(crate) fn loss_files(&self) -> Vec<PathBuf> {
-        self.lost.iter().map(|offsets| self.dir.join(loss_file_name(offsets))).collect()
+    pub(crate) fn ranges(&self) -> &[Range<Offset>] {
+        &self.0
     }
 
-    pub(crate) fn note_lost(&mut self, lost: &[Range<Offset>]) {
-        self.lost.retain(|offsets| !lost.contains(offsets));
-        self.lost.extend_from_slice(lost);
+    pub(crate) fn files(&self, dir: &Path) -> Vec<PathBuf> {
+        self.0.iter().map(|offsets| dir.join(loss_file_name(offsets))).collect()
+    }
+
+    pub(crate) fn add(&mut self, lost: &[Range<Offset>]) {
+        self.0.retain(|offsets| !lost.contains(offsets));
+        self.0.extend_from_slice(lost);
+    }
+
+    /// Forgets the ranges whose files aren't among `names`. `before` has the ranges that were known before that listing.
+    pub(crate) fn forget_removed(&mut self, before: &[Range<Offset>], names: &[String]) {
+        let recorded = Self::recorded_in(names);
+        self.0.retain(|offsets| recorded.0.contains(offsets) || !before.contains(offsets));
+    }
+
+    /// Takes the ranges that lie below a log start offset.
+    pub(super) fn take_below(&mut self, start: Offset) -> Self {
+        LostOffsets(self.0.extract_if(.., |offsets| offsets.end.max(offsets.start + 1) <= start).collect())
     }
 }

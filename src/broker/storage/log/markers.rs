@@ -1,11 +1,11 @@
 //! Reads the batches around a loss, so that `MarkerSearch` can tell which transaction markers were among them.
 
-use super::StorageError;
 use super::loss::LostRange;
 use super::scanner::{Expected, SegmentScanner};
 use super::segment::Segment;
+use super::source::{SegmentFiles, SegmentSource};
+use crate::files::StorageError;
 use crate::journal::Journal;
-use crate::source::{SegmentFiles, SegmentSource};
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_log::lost_markers::{MarkerSearch, Markers};

@@ -1,17 +1,13 @@
 //! Tells the bytes of a segment whose file is missing from the bytes that are damaged
 //! (`docs/internals/design/disks.md`).
 
-use super::PartitionLog;
-use super::segment::Segment;
-use crate::files::{Awaited, MissingFile, size_at};
-use crate::read_errors::is_unreadable;
-use crate::source::{ByteSource, SegmentSource};
+use super::source::{ByteSource, SegmentSource};
+use crate::files::{Awaited, MissingFile, is_unreadable, size_at};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_io::IoError;
 use ringlog_log::journal::{FileId, JournalName};
-use ringlog_log::layout::Span;
-use ringlog_log::segment::SegmentHeader;
+use ringlog_log::layout::Extent;
 use std::ops::Range;
 use std::path::Path;
 
@@ -21,8 +17,8 @@ pub(super) type Gap = (MissingFile, Range<u64>);
 /// The size that a segment's file needs for the bytes below `end` that aren't in the journal.
 fn needed_size(source: &SegmentSource, mut end: u64) -> u64 {
     let layout = source.files().layout();
-    while let Some(span) = layout.span_at(end - 1) {
-        end = span.positions.start;
+    while let Some(extent) = layout.extent_at(end - 1) {
+        end = extent.positions.start;
     }
     if end > SEGMENT_HEADER_BYTES as u64 { end } else { 0 }
 }
@@ -57,9 +53,9 @@ pub(super) async fn find_gaps(
         let awaited = Awaited::Size { bytes_min: size_min, compacted_path };
         gaps.push((MissingFile { path: own.path().to_owned(), awaited }, size..size_min));
     }
-    let (journal, spans) = (source.journal(), source.files().layout().spans().to_vec());
-    for span in spans {
-        for (id, (size_min, positions)) in files_of(source, &span).await? {
+    let (journal, extents) = (source.journal(), source.files().layout().extents().to_vec());
+    for extent in extents {
+        for (id, (size_min, positions)) in files_of(source, &extent).await? {
             let path = journal.path(JournalName::Data(id));
             if size_at(&journal.files, &path).await? < size_min {
                 gaps.push((MissingFile::short(path, size_min), positions));
@@ -71,49 +67,27 @@ pub(super) async fn find_gaps(
     Ok(gaps)
 }
 
-/// The files with the pieces of a span, each with the size that it needs and the positions of its pieces.
+/// The files with the fragments of an extent, each with the size that it needs and the positions of its fragments.
 async fn files_of(
     source: &SegmentSource,
-    span: &Span,
+    extent: &Extent,
 ) -> Result<SortedMap<FileId, (u64, Range<u64>)>, IoError> {
     let mut files = SortedMap::new();
-    for at in span.positions.clone().step_by(READ_BYTES_MAX) {
-        let pieces = match source.pieces(at..span.positions.end.min(at + READ_BYTES_MAX as u64)).await {
-            // Without the index, each file of the span may have any piece.
+    for at in extent.positions.clone().step_by(READ_BYTES_MAX) {
+        let fragments = match source.fragments(at..extent.positions.end.min(at + READ_BYTES_MAX as u64)).await
+        {
+            // Without the index, each file of the extent may have any fragment.
             Err(error) if is_unreadable(&error) => {
-                let (first, last) = span.files().into_inner();
+                let (first, last) = extent.files().into_inner();
                 let ids = (first.number..=last.number).map(|number| first.chain.file(number));
-                return Ok(ids.map(|id| (id, (1, span.positions.clone()))).collect());
+                return Ok(ids.map(|id| (id, (1, extent.positions.clone()))).collect());
             }
-            pieces => pieces?,
+            fragments => fragments?,
         };
-        for (piece, end) in pieces.iter().filter_map(|it| Some((it, it.extent?.end()))) {
-            let (size, positions) = files.entry(end.file).or_insert((0, piece.position..piece.end()));
-            (*size, positions.end) = (u64::from(end.position), piece.end());
+        for (fragment, end) in fragments.iter().filter_map(|it| Some((it, it.location?.end()))) {
+            let (size, positions) = files.entry(end.file).or_insert((0, fragment.position..fragment.end()));
+            (*size, positions.end) = (u64::from(end.position), fragment.end());
         }
     }
     Ok(files)
-}
-
-impl PartitionLog {
-    /// Whether the segment with this file still needs a repair.
-    pub(crate) fn is_damaged_at(&self, path: &Path) -> bool {
-        self.segments.iter().any(|it| it.damaged_at.is_some() && it.path() == path)
-    }
-
-    pub(crate) fn has_segment_at(&self, path: &Path) -> bool {
-        self.segments.iter().any(|it| it.path() == path)
-    }
-
-    /// Lets a damaged segment use the compacted file that was missing at the start. Returns false if the header is
-    /// another segment's. The segment stays damaged until a repair has verified the file.
-    pub(crate) fn adopt_compacted(&mut self, header: &SegmentHeader) -> bool {
-        let Some(summary) = header.compacted.filter(|_| header.partition == self.key) else { return false };
-        let fits = |it: &&mut Segment| {
-            (it.base, it.next, it.end) == (header.base_offset, summary.next_offset, summary.end)
-        };
-        let Some(segment) = self.segments.iter_mut().find(fits) else { return false };
-        *segment = Segment { damaged_at: Some(0), ..Segment::from_compaction(&self.dir, header, summary) };
-        true
-    }
 }

@@ -1,22 +1,35 @@
 //! The log of a partition on disk: reads, appends, sorting, truncation, compaction and recovery. `ringlog-log` has
 //! the file formats and decides what to do; this folder performs the file operations.
 //!
-//! The methods of `PartitionLog` do no I/O. File operations are performed by jobs and plans that own everything they
-//! need, so the partition isn't borrowed while they run. A failed write or flush is final: the caller takes the log
-//! directory out of service and never tries again, because an fdatasync after an EIO succeeds although data is lost.
+//! `PartitionLog` is the state in memory, and does no I/O. `Appender`, `ReadPath` and `Expiry` borrow it for a moment. A job takes
+//! what it needs from the log when it begins, runs without borrowing the log, and applies its result when it ends. A failed write
+//! or fsync is final: the caller takes the directory out of service, because an fsync after an EIO succeeds although data is lost.
+//!
+//! | files | duty |
+//! |---|---|
+//! | `segments`, `segment`, `source`, `status`, `contents` | the segments, where their bytes are, who works on the log, and what its owner knows |
+//! | `append` | rolls segments, and puts batches into the journal |
+//! | `read`, `reader`, `read_aheads`, `timestamp`, `scanner` | reads by offset, by time, and from start to end |
+//! | `checkpoint`, `sort`, `summary` | checkpoints, copies from the journal to the segment files, and what their planners need |
+//! | `retention`, `compaction*`, `truncate` | remove the start, replaced records, and the end |
+//! | `create`, `found`, `recover`, `detached` | logs that are new, are being opened, or aren't open |
+//! | `scrub`, `repair`, `rewrite`, `reindex`, `markers`, `missing`, `loss`, `salvage` | find and repair damage |
+//! | `transfer` | copies the log to another directory |
 
 mod append;
-mod cache;
 mod checkpoint;
-mod compact;
+mod compaction;
+mod compaction_reader;
+mod compaction_writer;
+mod contents;
 mod create;
 mod detached;
 mod found;
 mod loss;
 mod markers;
 mod missing;
-mod ranges;
 mod read;
+mod read_aheads;
 mod reader;
 mod recover;
 mod reindex;
@@ -26,56 +39,59 @@ mod rewrite;
 mod salvage;
 mod scanner;
 mod scrub;
-mod search;
 mod segment;
+mod segments;
 mod sort;
+mod source;
+mod status;
 mod summary;
-mod sweeps;
 mod timestamp;
 mod transfer;
 mod truncate;
 
-pub(crate) use cache::{Borrower, CacheQueue, CachedRange, TailCache};
-pub(crate) use checkpoint::{CheckpointJob, read_checkpoint, write_checkpoints};
-pub(crate) use compact::remove_unfinished;
-pub(crate) use compact::{CompactedSegment, CompactionReader, CompactionSource, CompactionWriter};
-pub(crate) use create::{create_durable_dir, create_log_dirs};
+pub(crate) use append::Appender;
+pub(crate) use checkpoint::{CheckpointJob, write_checkpoints};
+pub(crate) use compaction::{compaction_due_ms, plan_compaction};
+pub(crate) use compaction_reader::{CompactionReader, CompactionSource};
+pub(crate) use compaction_writer::{CompactedSegment, CompactionWriter, remove_unfinished};
+pub use contents::LogContents;
+pub(crate) use create::create_log_dirs;
 pub(crate) use detached::DetachedLog;
 pub(crate) use found::LogPlace;
-pub use read::{ReadOutcome, ReadPlan};
+pub(crate) use read::ReadPath;
+pub use read::{ColdRead, ReadOutcome, ReadPlan, ReadRange, ReadSource};
+pub(crate) use read_aheads::ReadAheads;
 pub(crate) use recover::{NotRecovered, OpenLog, RecoveredLog};
 pub(crate) use reindex::IndexJob;
 pub(crate) use repair::{BatchSource, Loss, RepairJob, RepairedSegment};
 pub use repair::{RepairError, Supplied, Wanted};
-use ringlog_log::rope;
-pub(crate) use rope::Rope;
-pub use rope::{Batches, batches_within};
 pub use salvage::Salvaged;
-pub(crate) use scanner::open_if_present;
-pub(crate) use scrub::SegmentCheck;
-pub(crate) use search::Searches;
+pub(crate) use salvage::salvage_open;
+pub(crate) use scrub::{CheckpointCheck, NameCheck, SegmentCheck};
 pub(crate) use sort::SortJob;
-pub(crate) use sweeps::Sweeps;
-pub use timestamp::{TimestampAndOffset, TimestampPlan, search_batch};
+pub(crate) use status::Work;
+pub use status::{Claim, LogState, LogStatus};
+pub(crate) use summary::{add_scattered, is_at_rest, summarize};
+pub(crate) use timestamp::TimestampPlan;
+pub use timestamp::{TimestampAndOffset, search_batch};
 pub(crate) use transfer::{CopyError, Departure, LogCopy, Snapshot};
-pub(crate) use truncate::TruncationJob;
+pub(crate) use truncate::{TruncationJob, TruncationPlan};
 
-use crate::StorageError;
 use crate::journal::{Holds, Journal};
-use crate::status::{LogState, LogStatus, Work};
-use append::LogWriter;
+use append::AppendState;
 use checkpoint::Checkpointed;
+use loss::LostOffsets;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::history::Aging;
 use ringlog_log::journal::{Address, Generation};
-use ringlog_log::layout::Span;
+use ringlog_log::layout::{Extent, Layout};
 use ringlog_log::plan::TopicLogs;
 use ringlog_log::segment::SegmentHeader;
 use segment::Segment;
+use segments::Segments;
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -104,7 +120,7 @@ pub struct LogConf {
 }
 
 impl LogConf {
-    /// What the planner of lanes knows about a topic with these settings.
+    /// What the planner of streams knows about a topic with these settings.
     pub(crate) fn applied_to(&self, topic: TopicLogs) -> TopicLogs {
         let compacted_segment = self.compaction.map(|_| (self.segment_bytes, self.segment_ms));
         TopicLogs {
@@ -119,27 +135,26 @@ impl LogConf {
 /// The log of one partition, on the shard that owns it.
 pub(crate) struct PartitionLog {
     journal: Rc<Journal>,
+    read_aheads: Rc<ReadAheads>,
     dir: PathBuf,
     key: TopicPartition,
     conf: LogConf,
-    /// The segments, oldest first. The last segment is the active segment, so the list is never empty.
-    segments: VecDeque<Segment>,
+    segments: Segments,
     log_start: Offset,
     /// The leader epoch of each batch. A batch's CRC doesn't cover its epoch, so reads compare the two.
     epochs: Rc<RefCell<EpochCache>>,
-    /// Offsets that no replica had when they were found damaged.
-    lost: Vec<Range<Offset>>,
+    lost: LostOffsets,
     /// Everything below this offset is durable, in the files or in the journal.
     durable: Offset,
     /// The first offset that compaction hasn't cleaned.
     first_dirty: Offset,
-    /// The leader epoch in the latest note of a cut (`LogStorage::note_cut`).
+    /// The leader epoch in the latest note of a cut (`LogWriter::note_cut`).
     cut_epoch: Option<ringlog_base::LeaderEpoch>,
     /// When the log last got a batch, or else when it was opened, by the wall clock.
     appended_ms: i64,
-    /// The generation of the pieces that the log appends.
+    /// The generation of the fragments that the log appends.
     generation: Generation,
-    writer: LogWriter,
+    writer: AppendState,
     holds: Holds,
     /// Whether the log accepts appends, and which operations on its files are in progress.
     status: LogStatus,
@@ -151,6 +166,22 @@ pub(crate) struct PartitionLog {
 }
 
 impl PartitionLog {
+    pub(crate) fn segments(&self) -> &Segments {
+        &self.segments
+    }
+
+    pub(crate) fn segments_mut(&mut self) -> &mut Segments {
+        &mut self.segments
+    }
+
+    pub(crate) fn lost(&self) -> &LostOffsets {
+        &self.lost
+    }
+
+    pub(crate) fn lost_mut(&mut self) -> &mut LostOffsets {
+        &mut self.lost
+    }
+
     pub(crate) fn conf(&self) -> &LogConf {
         &self.conf
     }
@@ -179,12 +210,6 @@ impl PartitionLog {
         self.status.state()
     }
 
-    /// Size of all batches, as DescribeLogDirs reports it.
-    #[must_use]
-    pub(crate) fn size_bytes(&self) -> u64 {
-        self.segments.iter().map(Segment::batch_bytes).sum()
-    }
-
     pub(crate) fn set_conf(&mut self, conf: LogConf) {
         self.conf = conf;
     }
@@ -199,11 +224,11 @@ impl PartitionLog {
         self.status.has(Work::Exclusive)
     }
 
-    /// Calls a function with each span, and with whether the span can be sorted without waiting for a repair.
-    pub(crate) fn for_each_span(&self, mut visit: impl FnMut(&Span, bool)) {
-        for segment in &self.segments {
+    /// Calls a function with each extent, and with whether the extent can be sorted without waiting for a repair.
+    pub(crate) fn for_each_extent(&self, mut visit: impl FnMut(&Extent, bool)) {
+        for segment in self.segments.iter() {
             let is_sortable = segment.damaged_at.is_none() && !self.status.has(Work::Repair);
-            segment.layout().spans().iter().for_each(|span| visit(span, is_sortable));
+            segment.layout().extents().iter().for_each(|extent| visit(extent, is_sortable));
         }
     }
 
@@ -222,16 +247,11 @@ impl PartitionLog {
         }
     }
 
-    /// The memory that the indexes of the segments take.
-    pub(crate) fn index_bytes(&self) -> usize {
-        self.segments.iter().map(|segment| segment.layout().memory_bytes()).sum()
-    }
-
     /// Takes segments out of the log and out of the cache. Returns the paths of their files.
     fn remove_segments(&mut self, indexes: Range<usize>) -> Vec<PathBuf> {
         let remove = |segment: Segment| {
             segment.cached_ranges.evict(&self.journal.cache);
-            self.holds.release(&self.journal, segment.layout().spans().iter().cloned());
+            self.holds.release(&self.journal, segment.layout().extents().iter().cloned());
             segment.paths()
         };
         self.segments.drain(indexes).flat_map(remove).collect()
@@ -240,10 +260,48 @@ impl PartitionLog {
     /// Begins a new active segment.
     fn push_segment(&mut self, base: Offset, created_ms: i64) -> &mut Segment {
         self.segments.push_back(Segment::new(&self.dir, &SegmentHeader::plain(self.key, base, created_ms)));
-        self.active()
+        self.segments.active()
     }
 
-    fn active(&mut self) -> &mut Segment {
-        self.segments.back_mut().expect("a log has an active segment")
+    /// Begins a new segment if all records of the active segment are deleted, because only a closed segment is removed for that.
+    pub(crate) fn close_deleted_segment(&mut self, now_ms: i64) {
+        let active = self.segments.active();
+        let next = active.next;
+        if !active.is_empty() && next <= self.log_start && !self.is_truncating() {
+            self.push_segment(next, now_ms);
+        }
+    }
+
+    /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
+    pub(crate) fn close_damaged_segment(&mut self, now_ms: i64) {
+        if !self.is_truncating() && self.segments.active().damaged_at.is_some() {
+            let next = self.segments.active().next;
+            self.push_segment(next, now_ms);
+        }
+    }
+
+    /// Whether the files of removed segments may still exist.
+    pub(crate) fn may_have_obsolete_files(&self) -> bool {
+        !self.obsolete_files.is_empty() || self.status.has(Work::Checkpoint)
+    }
+
+    /// Whether everything that was appended is durable.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.segments.back().is_none_or(|active| active.next <= self.durable)
+    }
+
+    /// The segment that has this layout, unless segments are being truncated or replaced.
+    pub(crate) fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment> {
+        let found = self.segments.iter().find(|segment| Rc::ptr_eq(segment.files.shared_layout(), layout));
+        found.filter(|_| !self.is_truncating() && !self.status.has(Work::Replacement))
+    }
+
+    /// Whether the log has ever had a batch or a checkpoint.
+    pub(crate) fn has_stored(&self) -> bool {
+        self.durable > 0 || self.checkpointed.has_marker
+    }
+
+    pub(crate) fn is_departing(&self) -> bool {
+        self.departure.is_some()
     }
 }

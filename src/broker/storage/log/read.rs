@@ -1,16 +1,38 @@
 //! Plans reads of whole batches, beginning with the batch that contains a given offset. Cached batches are returned without
 //! a copy.
 
-use super::reader::{ReadRange, SLACK, SegmentReader};
-use super::rope::Rope;
+use super::PartitionLog;
+use super::read_aheads::SharedRead;
+use super::reader::{SLACK, SegmentReader};
 use super::segment::Segment;
-use super::sweeps::SweptRead;
-use super::{PartitionLog, StorageError};
+use crate::files::StorageError;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
-use ringlog_log::layout::Span;
-use ringlog_log::sweep::LARGE_PIECE_BYTES;
+use ringlog_io::LocalBoxFuture;
+use ringlog_log::layout::Extent;
+use ringlog_log::read_ahead::LARGE_FRAGMENT_BYTES;
+use ringlog_log::rope::Rope;
+use ringlog_wire::batch::BatchMeta;
+
+/// The batches to read from a log.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadRange {
+    pub from: Offset,
+    /// The first offset that the reader must not see.
+    pub upto: Offset,
+    pub max_bytes: usize,
+    /// The first batch is returned even if it exceeds `max_bytes`.
+    pub first_whole: bool,
+}
+
+impl ReadRange {
+    /// Whether the batch at a position fits into the reply, if the reply's first batch begins at `start`.
+    pub(super) fn admits(&self, start: u64, position: u64, meta: &BatchMeta) -> bool {
+        let bytes = position - start + meta.bytes as u64;
+        bytes <= self.max_bytes as u64 || self.first_whole && start == position
+    }
+}
 
 /// The result of looking for the requested batches in the bytes that were read so far.
 #[derive(Debug)]
@@ -50,7 +72,7 @@ fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelec
     BatchSelection::Found { start, end: position.max(start), next }
 }
 
-/// The result of `ReadPlan::run_within`.
+/// The result of a read from the disk.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
     Read(Vec<Bytes>),
@@ -58,153 +80,104 @@ pub enum ReadOutcome {
     FirstTooLarge(usize),
 }
 
-/// A planned read of one segment.
-pub struct ReadPlan(PlannedRead);
+/// Reads batches from the disk and verifies them. The result ends before the first damaged batch. The argument is a size: a first
+/// batch that exceeds both it and the plan's limit isn't read.
+pub type ColdRead = Box<dyn FnOnce(usize) -> LocalBoxFuture<'static, Result<ReadOutcome, StorageError>>>;
 
-enum PlannedRead {
-    Cached {
-        slices: Vec<Bytes>,
-        next: Offset,
-        is_swept: bool,
-    },
-    /// Some of the batches have to be read from the file.
-    Cold {
-        reader: SegmentReader,
-        range: ReadRange,
-        swept: Option<SweptRead>,
-    },
+/// Where the batches of a planned read are.
+pub enum ReadSource {
+    Cached(Vec<Bytes>),
+    Cold(ColdRead),
+}
+
+/// A planned read of whole batches of one segment.
+pub struct ReadPlan {
+    pub source: ReadSource,
+    /// The size of the batches, and the offset after them. For a cold read, both are upper bounds.
+    pub bytes: usize,
+    pub next: Offset,
+    /// If the read finds no batch, the offset up to which that proves a gap. Most segments can't have gaps.
+    pub gap_end: Offset,
+    /// The result may be shorter than was asked, because many logs are being read from the journal. The reader should get it at
+    /// once, and ask again.
+    pub is_shortened: bool,
 }
 
 impl ReadPlan {
-    /// Whether the file has to be read.
-    #[must_use]
-    pub fn is_cold(&self) -> bool {
-        matches!(self.0, PlannedRead::Cold { .. })
-    }
-
-    /// Whether the result may be shorter than was asked, because many logs are being read from the journal. The reader should
-    /// get it at once, and ask again.
-    #[must_use]
-    pub fn is_shortened(&self) -> bool {
-        matches!(
-            self.0,
-            PlannedRead::Cold { swept: Some(SweptRead { is_sorted: false, .. }), .. }
-                | PlannedRead::Cached { is_swept: true, .. }
-        )
-    }
-
-    /// The size of the result. For a cold read, an upper bound.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        match &self.0 {
-            PlannedRead::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
-            PlannedRead::Cold { reader, range, .. } => {
-                let known = reader.layout().borrow().find(|it| it.offset <= range.from);
-                let left = reader.end().saturating_sub(known.map_or(0, |it| it.position));
-                usize::try_from(left).unwrap_or(usize::MAX).max(1).min(range.max_bytes)
-            }
-        }
-    }
-
-    /// The offset after the last batch of the result. For a cold read, an upper bound.
-    #[must_use]
-    pub fn next_offset(&self) -> Offset {
-        match &self.0 {
-            PlannedRead::Cached { next, .. } => *next,
-            PlannedRead::Cold { range, .. } => range.upto,
-        }
-    }
-
-    /// The batches, if all are cached. Otherwise nothing.
-    #[must_use]
-    pub fn into_cached(self) -> Vec<Bytes> {
-        match self.0 {
-            PlannedRead::Cached { slices, .. } => slices,
-            PlannedRead::Cold { .. } => Vec::new(),
-        }
-    }
-
-    /// Returns the batches. Batches from the file are verified, and the result ends before the first damaged batch.
+    /// Returns the batches, however large the first one is.
     ///
     /// # Errors
     /// The file can't be read, or is damaged.
     pub async fn run(self) -> Result<Vec<Bytes>, StorageError> {
-        match self.run_within(usize::MAX).await? {
-            ReadOutcome::Read(slices) => Ok(slices),
-            ReadOutcome::FirstTooLarge(_) => unreachable!("there is no limit"),
-        }
-    }
-
-    /// Like `run`, but a first batch that exceeds both the plan's limit and `first_bytes_max` isn't read from the file.
-    ///
-    /// # Errors
-    /// The file can't be read, or is damaged.
-    pub async fn run_within(self, first_bytes_max: usize) -> Result<ReadOutcome, StorageError> {
-        match self.0 {
-            PlannedRead::Cached { slices, .. } => Ok(ReadOutcome::Read(slices)),
-            PlannedRead::Cold { reader, range, swept, .. } => {
-                reader.read_boxed(range, swept, first_bytes_max).await
-            }
+        match self.source {
+            ReadSource::Cached(slices) => Ok(slices),
+            ReadSource::Cold(read) => match read(usize::MAX).await? {
+                ReadOutcome::Read(slices) => Ok(slices),
+                ReadOutcome::FirstTooLarge(_) => unreachable!("there is no limit"),
+            },
         }
     }
 }
 
-impl PartitionLog {
-    /// Plans a read of whole batches, beginning with the batch that contains `from`.
-    #[must_use]
-    pub(crate) fn plan_read(
-        &self,
-        from: Offset,
-        upto: Offset,
-        max_bytes: usize,
-        first_whole: bool,
-    ) -> ReadPlan {
-        let range = ReadRange { from, upto, max_bytes, first_whole };
-        let segment = self.segment_for(from);
-        if let Some((slices, next)) =
-            self.read_tail(segment, range).or_else(|| self.read_from_memory(segment, range))
-        {
-            return ReadPlan(PlannedRead::Cached { slices, next, is_swept: false });
-        }
-        self.journal.read_logs.add(self.key);
-        let (reader, swept) = (SegmentReader::of(segment, self), self.expect_read(from, max_bytes, None));
-        if let Some((slices, next)) = swept.as_ref().and_then(|swept| reader.read_gathered(range, swept)) {
-            segment.gathered.add(slices.iter().map(Bytes::len).sum(), segment.durable.end);
-            return ReadPlan(PlannedRead::Cached { slices, next, is_swept: true });
-        }
-        let expected = swept.as_ref().and_then(SweptRead::expected_bytes);
-        let share = expected.filter(|_| !segment.cached_ranges.has_large_batches()).unwrap_or(usize::MAX);
-        segment.gathered.add(expected.map_or(0, |_| max_bytes.min(share)), segment.durable.end);
-        ReadPlan(PlannedRead::Cold {
-            reader,
-            range: ReadRange { max_bytes: max_bytes.min(share), ..range },
-            swept,
-        })
+/// The read path of one log. A plan owns what it needs, so it can run after the log was closed.
+pub(crate) struct ReadPath<'a> {
+    pub(super) log: &'a PartitionLog,
+}
+
+impl<'a> ReadPath<'a> {
+    pub(crate) fn of(log: &'a PartitionLog) -> Self {
+        ReadPath { log }
     }
 
-    /// The end of the absent offsets, after a read from `from` has found no batch.
-    pub(crate) fn gap_end(&self, from: Offset) -> Offset {
-        let segment = self.segment_for(from);
+    /// Plans a read of whole batches, beginning with the batch that contains `range.from`.
+    pub(crate) fn plan_read(&self, range: ReadRange) -> ReadPlan {
+        let (log, ReadRange { from, max_bytes, .. }) = (self.log, range);
+        let segment = log.segments.for_offset(from);
         let may_have_gaps = segment.may_have_offset_gaps() && segment.damaged_at.is_none();
-        from.max(if may_have_gaps { segment.next } else { segment.base })
+        let gap_end = from.max(if may_have_gaps { segment.next } else { segment.base });
+        let cached = |(slices, next): (Vec<Bytes>, Offset), is_shortened| {
+            let bytes = slices.iter().map(Bytes::len).sum();
+            ReadPlan { source: ReadSource::Cached(slices), bytes, next, gap_end, is_shortened }
+        };
+        if let Some(found) = self.read_tail(segment, range).or_else(|| self.read_from_memory(segment, range))
+        {
+            return cached(found, false);
+        }
+        log.journal.read_logs.add(log.key);
+        let (reader, shared) = (SegmentReader::of(segment, log), self.expect_read(from, max_bytes, None));
+        if let Some(found) = shared.as_ref().and_then(|shared| reader.read_gathered(range, shared)) {
+            let plan = cached(found, true);
+            segment.gathered.add(plan.bytes, segment.durable.end);
+            return plan;
+        }
+        let expected = shared.as_ref().and_then(SharedRead::expected_bytes);
+        let max_bytes = match expected {
+            Some(share) if !segment.cached_ranges.has_large_batches() => max_bytes.min(share),
+            _ => max_bytes,
+        };
+        segment.gathered.add(expected.map_or(0, |_| max_bytes), segment.durable.end);
+        let known = segment.layout().find(|it| it.offset <= from).map_or(0, |it| it.position);
+        let left = usize::try_from(reader.end().saturating_sub(known)).unwrap_or(usize::MAX);
+        let read = move |first_bytes_max| {
+            Box::pin(reader.read(ReadRange { max_bytes, ..range }, shared, first_bytes_max)) as _
+        };
+        ReadPlan {
+            source: ReadSource::Cold(Box::new(read)),
+            bytes: left.max(1).min(max_bytes),
+            next: range.upto,
+            gap_end,
+            is_shortened: expected.is_some(),
+        }
     }
 
     pub(crate) fn is_scattered(&self, from: Offset) -> bool {
-        let segment = self.segment_for(from);
-        let (layout, is_cached) = (segment.layout(), self.journal.cached());
-        let piece = layout.find(|it| it.offset <= from).and_then(|it| it.extent);
-        let is_on_disk = from < segment.durable.next && !piece.is_some_and(|it| is_cached(it.address));
-        let has_small_pieces = |it: &Span| it.bytes() < it.pieces.saturating_mul(LARGE_PIECE_BYTES.into());
-        is_on_disk && layout.spans().iter().any(has_small_pieces)
-    }
-
-    /// The segment from which to read an offset. If compaction has removed the offset at the end of a segment, this is
-    /// the next segment in which compaction has left a batch.
-    pub(super) fn segment_for(&self, offset: Offset) -> &Segment {
-        let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
-        let is_emptied = |segment: &Segment| segment.compacted == Some(segment.base);
-        let at = (at..self.segments.len()).find(|at| !is_emptied(&self.segments[*at]));
-        &self.segments[at.unwrap_or(self.segments.len() - 1)]
+        let segment = self.log.segments.for_offset(from);
+        let (layout, is_cached) = (segment.layout(), self.log.journal.cached());
+        let fragment = layout.find(|it| it.offset <= from).and_then(|it| it.location);
+        let is_on_disk = from < segment.durable.next && !fragment.is_some_and(|it| is_cached(it.address));
+        let has_small_fragments =
+            |it: &Extent| it.bytes() < it.fragments.saturating_mul(LARGE_FRAGMENT_BYTES.into());
+        is_on_disk && layout.extents().iter().any(has_small_fragments)
     }
 
     /// Like `read_from_memory`, for a reader that keeps up. The index has both of its offsets, so no batch has to be looked at.
@@ -218,7 +191,7 @@ impl PartitionLog {
             return None;
         }
         let mut slices = Vec::new();
-        (self.journal.read_from_memory(&layout, start..end, |slice| slices.push(slice)) == end)
+        (self.log.journal.read_from_memory(&layout, start..end, |slice| slices.push(slice)) == end)
             .then_some((slices, next))
     }
 
@@ -232,7 +205,7 @@ impl PartitionLog {
         let (stop, mut rope, mut verified) = (segment.end, Rope::at(start), u64::MAX);
         let mut to = (start + max_bytes as u64 + SLACK).min(stop);
         loop {
-            self.journal.extend_from_memory(&layout, &mut rope, to);
+            self.log.journal.extend_from_memory(&layout, &mut rope, to);
             let at = rope.end();
             if at < to && windows.extend(&mut rope) {
                 verified = verified.min(

@@ -1,23 +1,23 @@
-//! Reads and verifies the batches of one segment. They come from a sweep, or from the disk in large windows, and stay in
+//! Reads and verifies the batches of one segment. They come from a read-ahead, or from the disk in large windows, and stay in
 //! the cache for other readers.
 
-use super::cache::{CachedRanges, TailCache};
-use super::rope::Rope;
+use super::PartitionLog;
+use super::read::{ReadOutcome, ReadRange};
+use super::read_aheads::SharedRead;
 use super::scanner::Expected;
 use super::segment::Segment;
-use super::sweeps::SweptRead;
-use super::{PartitionLog, ReadOutcome, StorageError};
+use super::source::{ByteSource, IsBefore};
+use crate::files::{CachedRanges, StorageError, TailCache, is_unreadable};
 use crate::journal::ReadGate;
-use crate::read_errors::is_unreadable;
-use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use ringlog_base::{Offset, join_all};
-use ringlog_io::{IoError, LocalBoxFuture};
+use ringlog_io::IoError;
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::journal::PIECE_BYTES_MAX;
-use ringlog_log::layout::{IndexEntry, Layout, OffsetPosition, Span};
-use ringlog_log::sweep::LARGE_PIECE_BYTES;
+use ringlog_log::journal::FRAGMENT_BYTES_MAX;
+use ringlog_log::layout::{Extent, IndexEntry, Layout, OffsetPosition};
+use ringlog_log::read_ahead::LARGE_FRAGMENT_BYTES;
+use ringlog_log::rope::Rope;
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
 use std::ops::Range;
@@ -29,25 +29,6 @@ pub(super) const SLACK: u64 = 8192;
 
 /// Bytes that are read at a time while a segment is searched.
 const STRIDE: u64 = 64 * 1024;
-
-/// The batches to read from one segment.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReadRange {
-    pub(super) from: Offset,
-    /// The first offset that the reader must not see.
-    pub(super) upto: Offset,
-    pub(super) max_bytes: usize,
-    /// The first batch is returned even if it exceeds `max_bytes`.
-    pub(super) first_whole: bool,
-}
-
-impl ReadRange {
-    /// Whether the batch at a position fits into the reply, if the reply's first batch begins at `start`.
-    pub(super) fn admits(&self, start: u64, position: u64, meta: &BatchMeta) -> bool {
-        let bytes = position - start + meta.bytes as u64;
-        bytes <= self.max_bytes as u64 || self.first_whole && start == position
-    }
-}
 
 /// Reads from one segment, from the cache or from its source.
 #[derive(Clone)]
@@ -61,7 +42,7 @@ pub(super) struct SegmentReader {
     /// The end of what is read: its file position, and the offset there.
     end: u64,
     next: Offset,
-    /// Positions at which pieces of the journal begin, in order. A piece is read as a whole, so windows end there.
+    /// Positions at which fragments of the journal begin, in order. A fragment is read as a whole, so windows end there.
     cuts: Vec<u64>,
     gate: Rc<ReadGate>,
     /// Whether there may be offset gaps between batches.
@@ -168,13 +149,13 @@ impl SegmentReader {
         self.source.find(is_before).await.map_err(|error| self.failed(error, 0))
     }
 
-    /// Returns a cursor at the start of the batches that a sweep has gathered, and caches them for other readers.
+    /// Returns a cursor at the start of the batches that a read-ahead has gathered, and caches them for other readers.
     fn cursor_in(
         &self,
         ((offset, position), gathered): (OffsetPosition, Vec<Bytes>),
         range: ReadRange,
     ) -> BatchCursor {
-        // A segment with spans has a stored index, so nothing needs the cursor's timestamp.
+        // A segment with extents has a stored index, so nothing needs the cursor's timestamp.
         let mut cursor = BatchCursor::at(IndexEntry { position, ..IndexEntry::start(offset) });
         for bytes in gathered {
             let at = cursor.rope.end();
@@ -190,10 +171,14 @@ impl SegmentReader {
         cursor
     }
 
-    /// Returns the batches of a range that a sweep has gathered already, and the offset after them. The sweep has checked
-    /// the CRCs of their pieces. `None` leaves the range to `read`, which also reports any damage.
-    pub(super) fn read_gathered(&self, range: ReadRange, swept: &SweptRead) -> Option<(Vec<Bytes>, Offset)> {
-        let BatchCursor { rope, place: (mut next, start), .. } = self.cursor_in(swept.gathered()?, range);
+    /// Returns the batches of a range that a read-ahead has gathered already, and the offset after them. The read-ahead has checked
+    /// the CRCs of their fragments. `None` leaves the range to `read`, which also reports any damage.
+    pub(super) fn read_gathered(
+        &self,
+        range: ReadRange,
+        shared: &SharedRead,
+    ) -> Option<(Vec<Bytes>, Offset)> {
+        let BatchCursor { rope, place: (mut next, start), .. } = self.cursor_in(shared.gathered()?, range);
         let mut end = start;
         while let Some(meta) = rope.header(end)
             && self.fits(next, &meta)
@@ -205,7 +190,7 @@ impl SegmentReader {
         }
         (next > range.from).then(|| {
             self.cached_ranges.note_verified(start, end);
-            swept.note_served((next, end));
+            shared.note_served((next, end));
             (rope.slices(start, end), next)
         })
     }
@@ -214,53 +199,54 @@ impl SegmentReader {
     async fn begin(
         &mut self,
         range: ReadRange,
-        swept: Option<&SweptRead>,
+        shared: Option<&SharedRead>,
     ) -> Result<BatchCursor, StorageError> {
-        if let Some(swept) = swept
-            && !swept.is_sorted
-            && let Some(gathered) = swept.take(range.from, range.max_bytes).await
+        if let Some(shared) = shared
+            && !shared.is_sorted
+            && let Some(gathered) = shared.take(range.from, range.max_bytes).await
         {
             let cursor = self.cursor_in(gathered, range);
             self.end = self.end.min(cursor.rope.end());
             return Ok(cursor);
         }
         let cursor = BatchCursor::at(self.find(&|it| it.offset <= range.from).await?);
-        self.limit_to(cursor.place.1, range, swept).await?;
+        self.limit_to(cursor.place.1, range, shared).await?;
         Ok(cursor)
     }
 
     /// Ends the reader after the batches that a read from a position returns, if the index knows where that is. Reading
-    /// on to find out would take a read for each piece. A read that has a cursor leaves later small batches to a sweep.
+    /// on to find out would take a read for each fragment. A read that has a cursor leaves later small batches to a read-ahead.
     async fn limit_to(
         &mut self,
         position: u64,
         range: ReadRange,
-        swept: Option<&SweptRead>,
+        shared: Option<&SharedRead>,
     ) -> Result<(), StorageError> {
         let limit = position + range.max_bytes as u64;
-        let pieces = self.source.pieces(position..self.end.min(limit + PIECE_BYTES_MAX as u64)).await;
-        let pieces = pieces.map_err(|error| self.failed(error, position))?;
-        let later = pieces.iter().filter(|it| it.begins_batch && it.offset > range.from);
+        let fragments =
+            self.source.fragments(position..self.end.min(limit + FRAGMENT_BYTES_MAX as u64)).await;
+        let fragments = fragments.map_err(|error| self.failed(error, position))?;
+        let later = fragments.iter().filter(|it| it.begins_batch && it.offset > range.from);
         // If the offset is in a gap, the first later batch is the first to return.
         let later = later.skip(self.has_offset_gaps.into());
         let ends = || later.clone().map(|it| it.position);
-        // Between pieces that don't touch, the segment's file may have more batches that fit.
+        // Between fragments that don't touch, the segment's file may have more batches that fit.
         let last = ends()
             .take_while(|end| *end <= limit)
             .last()
-            .filter(|_| pieces.iter().any(|it| (it.position..it.end()).contains(&limit)));
-        if pieces.first().is_some_and(|first| first.position == position) && limit < self.end {
+            .filter(|_| fragments.iter().any(|it| (it.position..it.end()).contains(&limit)));
+        if fragments.first().is_some_and(|first| first.position == position) && limit < self.end {
             self.end = last.or(ends().find(|end| *end > limit)).unwrap_or(self.end);
         }
-        if let Some(is_cached) = swept.map(|it| it.journal().cached()) {
-            let needs_sweep = |it: &&IndexEntry| {
-                it.extent.is_some_and(|it| it.len < LARGE_PIECE_BYTES && !is_cached(it.address))
+        if let Some(is_cached) = shared.map(|it| it.journal().cached()) {
+            let needs_read_ahead = |it: &&IndexEntry| {
+                it.location.is_some_and(|it| it.len < LARGE_FRAGMENT_BYTES && !is_cached(it.address))
                     && it.position > position
                     && self.cached_ranges.at(it.position).is_none()
             };
-            self.end = later.clone().find(needs_sweep).map_or(self.end, |it| self.end.min(it.position));
+            self.end = later.clone().find(needs_read_ahead).map_or(self.end, |it| self.end.min(it.position));
         }
-        self.cuts = pieces.iter().map(|piece| piece.position).collect();
+        self.cuts = fragments.iter().map(|fragment| fragment.position).collect();
         Ok(())
     }
 
@@ -337,13 +323,13 @@ impl SegmentReader {
     }
 
     /// Reads and verifies the batches of a range, unless the first exceeds both the range and `first_bytes_max`.
-    async fn read(
+    pub(super) async fn read(
         mut self,
         range: ReadRange,
-        swept: Option<SweptRead>,
+        shared: Option<SharedRead>,
         first_bytes_max: usize,
     ) -> Result<ReadOutcome, StorageError> {
-        let mut cursor = self.begin(range, swept.as_ref()).await?;
+        let mut cursor = self.begin(range, shared.as_ref()).await?;
         let mut first = None;
         while cursor.place.1 < self.end {
             let position = cursor.place.1;
@@ -375,18 +361,9 @@ impl SegmentReader {
             }
         }
         let end = cursor.place.1;
-        swept.inspect(|it| it.note_served(cursor.place));
+        shared.inspect(|it| it.note_served(cursor.place));
         self.cached_ranges.note_verified(cursor.rope.start(), end);
         Ok(ReadOutcome::Read(cursor.rope.slices(first.unwrap_or(end), end)))
-    }
-
-    pub(super) fn read_boxed(
-        self,
-        range: ReadRange,
-        swept: Option<SweptRead>,
-        first_bytes_max: usize,
-    ) -> LocalBoxFuture<'static, Result<ReadOutcome, StorageError>> {
-        Box::pin(self.read(range, swept, first_bytes_max))
     }
 
     /// Appends the segment's bytes up to the position `to` to `rope`. Bytes that aren't cached are read from the file.
@@ -418,17 +395,17 @@ impl SegmentReader {
     /// the size and alignment of a read, and is smaller while commits have to be protected.
     ///
     /// Only a short read goes on to the end of its window. What a reader of many partitions reads ahead is evicted
-    /// before its next fetch. In the journal, reading ahead would take a read for each piece.
+    /// before its next fetch. In the journal, reading ahead would take a read for each fragment.
     fn missing_windows(&self, from: u64, to: u64) -> Vec<Range<u64>> {
         let cached_ranges = &self.cached_ranges;
         let step = READ_BYTES_MAX.min(1 << self.gate.bytes_max().ilog2());
         let size = step as u64;
-        let is_ahead = |it: &Span| it.positions.start < to.next_multiple_of(size) && to < it.positions.end;
-        let reads_ahead = to - from < size / 2 && !self.layout.borrow().spans().iter().any(is_ahead);
+        let is_ahead = |it: &Extent| it.positions.start < to.next_multiple_of(size) && to < it.positions.end;
+        let reads_ahead = to - from < size / 2 && !self.layout.borrow().extents().iter().any(is_ahead);
         let end = to.next_multiple_of(if reads_ahead { size } else { BLOCK_BYTES as u64 });
         let at_cut = |at: u64| {
             let cut = self.cuts.get(self.cuts.partition_point(|cut| *cut < at));
-            cut.copied().filter(|cut| cut - at < PIECE_BYTES_MAX as u64).unwrap_or(at)
+            cut.copied().filter(|cut| cut - at < FRAGMENT_BYTES_MAX as u64).unwrap_or(at)
         };
         let after = |start: u64| start..at_cut((start + 1).next_multiple_of(size).min(end)).min(self.end);
         let parts = std::iter::successors(Some(after(from)), |last| (last.end < to).then(|| after(last.end)));
@@ -448,7 +425,7 @@ impl SegmentReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::Reading;
+    use crate::log::source::Reading;
     use futures_lite::future::block_on;
     use ringlog_base::LeaderEpoch;
     use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -471,7 +448,7 @@ mod tests {
             Box::pin(async { Ok(IndexEntry { position: 0, ..IndexEntry::start(0) }) })
         }
 
-        fn pieces(&self, _: Range<u64>) -> Reading<'_, Vec<IndexEntry>> {
+        fn fragments(&self, _: Range<u64>) -> Reading<'_, Vec<IndexEntry>> {
             Box::pin(async { Ok(Vec::new()) })
         }
 

@@ -3,15 +3,14 @@
 use super::PartitionLog;
 use super::scanner::read_header;
 use super::segment::Segment;
-use crate::files::write_at;
-use crate::read_errors::is_unreadable;
-use crate::source::SegmentSource;
-use crate::status::{Claim, LogState, Work};
+use super::source::SegmentSource;
+use super::status::{Claim, LogState, Work};
+use crate::files::{is_unreadable, write_at};
 use ringlog_base::Offset;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_io::{Files, IoError};
-use ringlog_log::journal::{FileId, JournaledPiece};
-use ringlog_log::layout::{IndexRebuild, Needed, Span};
+use ringlog_log::journal::{FileId, JournaledFragment};
+use ringlog_log::layout::{Extent, IndexRebuild, Needed};
 use ringlog_wire::batch::BatchMeta;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -23,11 +22,29 @@ pub(super) const REBUILT_EXTENSION: &str = "index.new";
 pub(crate) struct IndexJob {
     source: SegmentSource,
     rebuild: IndexRebuild,
-    /// The claim keeps sorting from freeing the segment's pieces.
+    /// The claim keeps sorting from freeing the segment's fragments.
     _claim: Claim,
 }
 
 impl IndexJob {
+    /// A job for each damaged segment whose index has pages, and whose extents have all their files. `is_wanted` chooses
+    /// among the segments by their base offsets and paths.
+    pub(crate) fn all(log: &PartitionLog, is_wanted: &dyn Fn(Offset, &Path) -> bool) -> Vec<Self> {
+        let may_help = |it: &&Segment| {
+            let layout = it.layout();
+            it.damaged_at.is_some()
+                && is_wanted(it.base, it.path())
+                && layout.pages() > 0
+                && layout.extents().iter().all(|extent| log.journal.has_files(extent.files()))
+        };
+        let job = |it: &Segment| IndexJob {
+            source: it.source(&log.journal),
+            rebuild: IndexRebuild::new(it.files.id(), &it.layout()),
+            _claim: log.status.claim(Work::Repair),
+        };
+        log.segments.iter().filter(may_help).map(job).collect()
+    }
+
     pub(crate) fn base_offset(&self) -> Offset {
         self.source.files().id().base_offset
     }
@@ -55,17 +72,17 @@ impl IndexJob {
                     .is_some_and(|it| (it.partition, it.base_offset) == (id.partition, id.base_offset)))
     }
 
-    pub(crate) fn has_span(&self, is_wanted: &dyn Fn(&Span) -> bool) -> bool {
-        self.source.files().layout().spans().iter().any(is_wanted)
+    pub(crate) fn has_extent(&self, is_wanted: &dyn Fn(&Extent) -> bool) -> bool {
+        self.source.files().layout().extents().iter().any(is_wanted)
     }
 
-    /// The job has to advance between this call and `note_piece`.
-    pub(crate) fn move_to(&mut self, piece: &JournaledPiece) {
-        self.rebuild.move_to(piece);
+    /// The job has to advance between this call and `note_fragment`.
+    pub(crate) fn move_to(&mut self, fragment: &JournaledFragment) {
+        self.rebuild.move_to(fragment);
     }
 
-    pub(crate) fn note_piece(&mut self, piece: &JournaledPiece) {
-        self.rebuild.note_piece(piece);
+    pub(crate) fn note_fragment(&mut self, fragment: &JournaledFragment) {
+        self.rebuild.note_fragment(fragment);
     }
 
     pub(crate) fn end_file(&mut self, id: FileId) {
@@ -82,9 +99,9 @@ impl IndexJob {
             write_at(files, &file, position, &pages).await?;
         }
         let Needed::Header(from) = self.needed() else { return Ok(None) };
-        let next_span =
-            self.source.files().layout().spans().iter().map(|it| it.positions.start).find(|it| *it > from);
-        let len = next_span.and_then(|it| usize::try_from(it - from).ok()).unwrap_or(usize::MAX);
+        let next_extent =
+            self.source.files().layout().extents().iter().map(|it| it.positions.start).find(|it| *it > from);
+        let len = next_extent.and_then(|it| usize::try_from(it - from).ok()).unwrap_or(usize::MAX);
         let missing = || IoError::NotFound(self.source.files().data().path().to_owned());
         let file = self.source.file().await?.ok_or_else(missing)?;
         let gate = self.source.journal().read_gate.clone();
@@ -112,55 +129,35 @@ impl IndexJob {
         // Errors don't matter, because recovery removes the file too.
         let _ = self.files().remove(&self.path()).await;
     }
-}
-
-impl PartitionLog {
-    /// A job for each damaged segment whose index has pages, and whose spans have all their files. `is_wanted` chooses
-    /// among the segments by their base offsets and paths.
-    pub(crate) fn index_jobs(&self, is_wanted: &dyn Fn(Offset, &Path) -> bool) -> Vec<IndexJob> {
-        let may_help = |it: &&Segment| {
-            let layout = it.layout();
-            it.damaged_at.is_some()
-                && is_wanted(it.base, it.path())
-                && layout.pages() > 0
-                && layout.spans().iter().all(|span| self.journal.has_files(span.files()))
-        };
-        let job = |it: &Segment| IndexJob {
-            source: it.source(&self.journal),
-            rebuild: IndexRebuild::new(it.files.id(), &it.layout()),
-            _claim: self.status.claim(Work::Repair),
-        };
-        self.segments.iter().filter(may_help).map(job).collect()
-    }
 
     /// The index of a job's segment, unless the segment was replaced or is about to change.
-    fn segment_of(&self, job: &IndexJob) -> Option<usize> {
-        let index = self.segments.binary_search_by_key(&job.base_offset(), |it| it.base).ok()?;
-        let is_same = Rc::ptr_eq(&self.segments[index].files, job.source.files());
-        (is_same && self.state() == LogState::Online && !self.is_truncating()).then_some(index)
+    fn segment_in(&self, log: &PartitionLog) -> Option<usize> {
+        let index = log.segments.binary_search_by_key(&self.base_offset(), |it| it.base).ok()?;
+        let is_same = Rc::ptr_eq(&log.segments[index].files, self.source.files());
+        (is_same && log.state() == LogState::Online && !log.is_truncating()).then_some(index)
     }
 
     /// Whether the job's segment gets no further pages, and no other task works on it. `None` if the job has to end.
-    pub(crate) fn is_settled_for(&self, job: &IndexJob) -> Option<bool> {
-        let index = self.segment_of(job).filter(|index| index + 1 < self.segments.len())?;
+    pub(crate) fn is_settled_in(&self, log: &PartitionLog) -> Option<bool> {
+        let index = self.segment_in(log).filter(|index| index + 1 < log.segments.len())?;
         let is_busy =
-            [Work::Compaction, Work::Sort, Work::Checkpoint].into_iter().any(|it| self.status.has(it));
-        Some(!is_busy && self.checkpointed.durable >= self.segments[index].next)
+            [Work::Compaction, Work::Sort, Work::Checkpoint].into_iter().any(|it| log.status.has(it));
+        Some(!is_busy && log.checkpointed.durable >= log.segments[index].next)
     }
 
     /// Keeps the segment in the log while its index is replaced. `None` if the new index doesn't fit.
-    pub(crate) fn begin_replacing_index(&self, job: &IndexJob) -> Option<Claim> {
-        job.rebuild.apply_to(&self.segments[self.segment_of(job)?].layout())?;
-        Some(self.status.claim(Work::Replacement))
+    pub(crate) fn begin_replacing(&self, log: &PartitionLog) -> Option<Claim> {
+        self.rebuild.apply_to(&log.segments[self.segment_in(log)?].layout())?;
+        Some(log.status.claim(Work::Replacement))
     }
 
     /// Lets readers use the new index. Reads in progress keep their own view of the old pages.
-    pub(crate) fn end_replacing_index(&mut self, _claim: Claim, job: &IndexJob) -> Option<()> {
-        assert!(!self.status.has(Work::Checkpoint), "the next checkpoint that ends counts the new pages");
-        let segment = self.segments.iter_mut().find(|it| Rc::ptr_eq(&it.files, job.source.files()))?;
-        let layout = job.rebuild.apply_to(&segment.layout())?;
-        (segment.files, segment.damaged_at) = (segment.files.reopened(&self.dir, layout), None);
-        self.checkpointed.has_old_pages = true;
+    pub(crate) fn end_replacing(&self, log: &mut PartitionLog, _claim: Claim) -> Option<()> {
+        assert!(!log.status.has(Work::Checkpoint), "the next checkpoint that ends counts the new pages");
+        let segment = log.segments.iter_mut().find(|it| Rc::ptr_eq(&it.files, self.source.files()))?;
+        let layout = self.rebuild.apply_to(&segment.layout())?;
+        (segment.files, segment.damaged_at) = (segment.files.reopened(&log.dir, layout), None);
+        log.checkpointed.has_old_pages = true;
         Some(())
     }
 }

@@ -4,18 +4,17 @@
 //! If all batches are restored as they were, the new file equals the original. Otherwise positions in it differ, and it
 //! takes the form of a compacted segment, to which neither an older checkpoint nor the journal refers.
 
-use super::compact::CompactedSegment;
+use super::PartitionLog;
+use super::compaction_writer::CompactedSegment;
 use super::loss::{LostRange, record_loss};
 use super::markers::Neighbours;
 use super::missing::{Gap, find_gaps};
 use super::reader::SegmentReader;
 use super::rewrite::{Rewrite, Rewritten};
-use super::scanner::{Expected, open_if_present, read_header};
-use super::{PartitionLog, StorageError};
-use crate::files::{Awaited, MissingFile};
+use super::scanner::{Expected, read_header};
+use super::source::SegmentSource;
+use crate::files::{Awaited, MissingFile, ReadWatch, StorageError, is_unreadable, open_if_present};
 use crate::journal::data_file_at;
-use crate::read_errors::{ReadWatch, is_unreadable};
-use crate::source::SegmentSource;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_io::{Files, IoError};
@@ -190,6 +189,31 @@ pub(crate) struct RepairedSegment {
 }
 
 impl RepairJob {
+    /// The repair of the oldest damaged segment that waits for no file. `None` while it is active, or some of its batches
+    /// aren't durable.
+    #[must_use]
+    pub(crate) fn next(log: &PartitionLog, is_waiting: &dyn Fn(&Path) -> bool) -> Option<Self> {
+        let segment = log.segments.closed().find(|it| it.damaged_at.is_some() && !is_waiting(it.path()))?;
+        let reader = SegmentReader::of(segment, log);
+        let damaged = DamagedSegment {
+            position: segment.damaged_at?,
+            header: segment.header(),
+            compacted_next: segment.compacted.map(|_| segment.next),
+            durable: segment.read_end(),
+            end: Some(segment.end),
+            known_end: segment.end,
+            expected: reader.expected(),
+            log_start: log.log_start,
+            may_have_holes: false,
+            may_begin_earlier: false,
+            is_compacted: log.conf.compaction.is_some(),
+            is_cleaned: segment.base < log.first_dirty,
+            neighbours: Neighbours::of(log.segments.iter(), segment.base),
+            recovery: None,
+        };
+        Some(RepairJob::new(segment.source(&log.journal), damaged))
+    }
+
     pub(super) fn new(source: SegmentSource, segment: DamagedSegment) -> Self {
         RepairJob { source, segment }
     }
@@ -218,7 +242,7 @@ impl RepairJob {
         let name = SegmentName { base_offset: header.base_offset, next_offset: Some(durable) };
         let layout = self.source.files().layout();
         let is_possible =
-            compacted_next.is_none() && end.is_some() && layout.spans().is_empty() && layout.pages() == 0;
+            compacted_next.is_none() && end.is_some() && layout.extents().is_empty() && layout.pages() == 0;
         is_possible.then(|| self.dir().join(name.file_name()))
     }
 
@@ -344,11 +368,11 @@ impl RepairJob {
         let is_former_name = |path: &Path| {
             [UNFINISHED_FILE_NAME, REPAIRED_FILE_NAME].iter().any(|it| self.dir().join(it) == path)
         };
-        let has_pieces = |id| own.layout().spans().iter().any(|span| span.files().contains(&id));
+        let has_fragments = |id| own.layout().extents().iter().any(|extent| extent.files().contains(&id));
         let mut files = watch.unreadable(&|path| {
             [self.path(), own.index().path()].contains(&path)
                 || is_former_name(path)
-                || data_file_at(path).is_some_and(has_pieces)
+                || data_file_at(path).is_some_and(has_fragments)
         });
         files
             .iter_mut()
@@ -406,62 +430,5 @@ impl RepairJob {
             checked => checked?,
         }
         Ok(source)
-    }
-}
-
-impl PartitionLog {
-    /// Records that a read has found damage. Returns whether the damage was unknown before.
-    pub(crate) fn note_damage(&mut self, error: &StorageError) -> bool {
-        let StorageError::Corrupt { path, position } = error else { return false };
-        let segment = self.segments.iter_mut().find(|segment| segment.path() == path && !segment.is_empty());
-        segment.is_some_and(|segment| segment.damaged_at.replace(*position).is_none())
-    }
-
-    /// The damage of the oldest segment that needs a repair.
-    #[must_use]
-    pub(crate) fn damage(&self) -> Option<StorageError> {
-        self.segments.iter().find_map(|segment| {
-            segment
-                .damaged_at
-                .map(|position| StorageError::Corrupt { path: segment.path().to_owned(), position })
-        })
-    }
-
-    /// Whether a segment needs a repair, other than the segments that wait for files.
-    pub(crate) fn needs_repair(&self, is_waiting: &dyn Fn(&Path) -> bool) -> bool {
-        self.segments.iter().any(|segment| segment.damaged_at.is_some() && !is_waiting(segment.path()))
-    }
-
-    /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
-    pub(crate) fn close_damaged_segment(&mut self, now_ms: i64) {
-        if !self.is_truncating() && self.active().damaged_at.is_some() {
-            let next = self.active().next;
-            self.push_segment(next, now_ms);
-        }
-    }
-
-    /// The repair of the oldest damaged segment that waits for no file. `None` while it is active, or some of its batches
-    /// aren't durable.
-    #[must_use]
-    pub(crate) fn repair_job(&self, is_waiting: &dyn Fn(&Path) -> bool) -> Option<RepairJob> {
-        let segment = self.closed_segments().find(|it| it.damaged_at.is_some() && !is_waiting(it.path()))?;
-        let reader = SegmentReader::of(segment, self);
-        let damaged = DamagedSegment {
-            position: segment.damaged_at?,
-            header: segment.header(),
-            compacted_next: segment.compacted.map(|_| segment.next),
-            durable: segment.read_end(),
-            end: Some(segment.end),
-            known_end: segment.end,
-            expected: reader.expected(),
-            log_start: self.log_start,
-            may_have_holes: false,
-            may_begin_earlier: false,
-            is_compacted: self.is_compacted(),
-            is_cleaned: segment.base < self.first_dirty,
-            neighbours: Neighbours::of(self.segments.iter(), segment.base),
-            recovery: None,
-        };
-        Some(RepairJob::new(segment.source(&self.journal), damaged))
     }
 }

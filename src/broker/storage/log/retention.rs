@@ -1,13 +1,22 @@
 //! Removal of segments that exceed the retention limits or lie below the log start offset.
 
-use super::PartitionLog;
-use crate::status::Work;
+use super::segments::Segments;
+use super::status::Work;
+use super::{LogConf, PartitionLog};
 use ringlog_base::expiry::ExpiryClock;
 use ringlog_base::{Now, Offset};
-use ringlog_log::damage::loss_file_name;
 use ringlog_log::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 
-impl PartitionLog {
+/// What retention and compaction know about the ages of a log's segments. It changes nothing.
+pub(crate) struct Expiry<'a> {
+    segments: &'a Segments,
+    conf: &'a LogConf,
+    log_start: Offset,
+    durable: Offset,
+    appended_ms: i64,
+}
+
+impl Expiry<'_> {
     /// Whether a whole segment lies below the log start offset.
     pub(crate) fn has_deleted_segment(&self) -> bool {
         self.segments.len() > 1 && self.segments[0].next <= self.log_start
@@ -16,19 +25,6 @@ impl PartitionLog {
     /// Whether records below the log start offset share a segment with records that are kept.
     pub(crate) fn keeps_deleted_records(&self) -> bool {
         self.segments.front().is_some_and(|first| first.base < self.log_start && !first.is_empty())
-    }
-
-    /// Begins a new segment if all records of the active segment are deleted, because only a closed segment is removed for that.
-    pub(crate) fn close_deleted_segment(&mut self, now_ms: i64) {
-        let next = self.active().next;
-        if !self.is_truncating() && !self.active().is_empty() && next <= self.log_start {
-            self.push_segment(next, now_ms);
-        }
-    }
-
-    /// Whether the files of removed segments may still exist.
-    pub(crate) fn may_have_obsolete_files(&self) -> bool {
-        !self.obsolete_files.is_empty() || self.status.has(Work::Checkpoint)
     }
 
     /// The segments that end after an offset, each with its base offset.
@@ -113,9 +109,16 @@ impl PartitionLog {
         if self.count_deletable(0, Offset::MAX) > 0 {
             return Some(0);
         }
-        let has_any = self.segments.len() > 1 || self.size_bytes() > 0;
+        let has_any = self.segments.len() > 1 || self.segments.size_bytes() > 0;
         let appended_ms = if self.conf.is_tiered { self.last_append_ms(0) } else { i64::MAX };
         Some(self.newest_ms(0).min(appended_ms).saturating_add(self.conf.retention_ms.filter(|_| has_any)?))
+    }
+}
+
+impl PartitionLog {
+    pub(crate) fn expiry(&self) -> Expiry<'_> {
+        let &PartitionLog { ref segments, ref conf, log_start, durable, appended_ms, .. } = self;
+        Expiry { segments, conf, log_start, durable, appended_ms }
     }
 
     /// Removes segments from the log, and returns the new log start offset; `None` if no segment is removed. The files
@@ -129,24 +132,22 @@ impl PartitionLog {
         if self.status.has(Work::Replacement) || self.is_truncating() {
             return None;
         }
-        let count = self.count_deletable(expiry_ms, high_watermark);
+        let count = self.expiry().count_deletable(expiry_ms, high_watermark);
         if count == 0 {
             return None;
         }
         assert!(self.segments[count - 1].next <= self.durable, "retention deletes only durable batches");
-        if self.has_deleted_segment() {
+        if self.expiry().has_deleted_segment() {
             self.writer.note_trimmed(now_ms);
         }
         if count == self.segments.len() {
-            let next = self.active().next;
+            let next = self.segments.active().next;
             self.push_segment(next, now_ms);
         }
         let removed = self.remove_segments(0..count);
         self.obsolete_files.extend(removed);
         self.log_start = self.log_start.max(self.segments.front().map_or(0, |segment| segment.base));
-        let expired =
-            self.lost.extract_if(.., |offsets| offsets.end.max(offsets.start + 1) <= self.log_start);
-        self.obsolete_files.extend(expired.map(|offsets| self.dir.join(loss_file_name(&offsets))));
+        self.obsolete_files.extend(self.lost.take_below(self.log_start).files(&self.dir));
         Some(self.log_start)
     }
 }

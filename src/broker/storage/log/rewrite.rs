@@ -1,11 +1,11 @@
 //! One pass of a repair: copies a segment to a new file, with other copies' batches in place of the damaged ones. What no
 //! copy has becomes transaction markers and batches without records.
 
-use super::compact::{CompactedSegment, CompactionWriter};
+use super::compaction_writer::{CompactedSegment, CompactionWriter};
 use super::loss::{LostRange, read_damaged};
 use super::repair::{BatchSource, DamagedSegment, REPAIRED_FILE_NAME, RepairError, Supplied, Wanted};
 use super::scanner::{Hole, SegmentScanner};
-use crate::source::SegmentSource;
+use super::source::SegmentSource;
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset};

@@ -1,27 +1,16 @@
 //! Reads what is valid in a damaged log, for the repair of another replica.
 
+use super::PartitionLog;
 use super::scanner::{Expected, Hole, SegmentScanner};
 use super::segment::Segment;
-use super::{PartitionLog, StorageError};
+use super::source::ByteSource;
+use crate::files::{StorageError, is_unreadable};
 use crate::journal::Journal;
-use crate::read_errors::is_unreadable;
-use crate::source::ByteSource;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_log::layout::IndexEntry;
 use std::rc::Rc;
-
-impl PartitionLog {
-    /// Reads valid batches from an offset on, although the log is damaged.
-    pub(crate) fn salvage(
-        &self,
-        from: Offset,
-    ) -> impl Future<Output = Result<Salvaged, StorageError>> + use<> {
-        let (journal, segments) = (self.journal.clone(), self.segments.clone());
-        async move { salvage(&journal, segments.iter(), from).await }
-    }
-}
 
 /// The result of reading a damaged log from some offset on, for the repair of another replica.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,4 +62,13 @@ pub(super) async fn salvage<'a>(
         }
     }
     Ok(Salvaged::Batches(batches.into()))
+}
+
+/// Reads valid batches from an offset on, although the log is damaged.
+pub(crate) fn salvage_open(
+    log: &PartitionLog,
+    from: Offset,
+) -> impl Future<Output = Result<Salvaged, StorageError>> + use<> {
+    let (journal, segments) = (log.journal.clone(), log.segments.clone());
+    async move { salvage(&journal, segments.iter(), from).await }
 }

@@ -1,22 +1,20 @@
 //! Reads a segment from start to end, verifies each batch, and finds the way past damage. Recovery, compaction,
 //! the scrubber and repairs use it. Its reads bypass the cache, because no client is likely to need the records soon.
 
-use super::StorageError;
-use crate::read_errors::is_unreadable;
-use crate::source::ByteSource;
+use super::source::ByteSource;
+use crate::files::{StorageError, is_unreadable};
 use bytes::{Buf, Bytes, BytesMut};
 use ringlog_base::limits::{
     BATCH_HEADER_BYTES, BLOCK_BYTES, FRAME_BYTES_MAX, READ_BYTES_MAX, SEGMENT_HEADER_BYTES,
 };
 use ringlog_base::{LeaderEpoch, Offset, SortedSet};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{File, IoError};
 use ringlog_log::damage::{is_torn, plausible_header};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::OffsetPosition;
 use ringlog_log::scan::{Scan, ScanStop};
 use ringlog_log::segment::{SegmentHeader, block_floor};
 use ringlog_wire::batch::BatchMeta;
-use std::path::Path;
 use std::rc::Rc;
 
 /// Position of the magic byte in a batch.
@@ -25,15 +23,6 @@ const MAGIC_AT: usize = 16;
 /// In the search for a valid batch after damage, a candidate's offset may be at most this far beyond the expected
 /// offset.
 const SEARCHED_OFFSETS: i64 = 1 << 40;
-
-/// Opens a file. `None` if it is missing or unreadable.
-pub(crate) async fn open_if_present(files: &Files, path: &Path) -> Result<Option<File>, IoError> {
-    match files.open(path).await {
-        Ok(file) => Ok(Some(file)),
-        Err(error) if matches!(error, IoError::NotFound(_)) || is_unreadable(&error) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
 
 /// Reads the header of a segment. `None` if it is invalid or unreadable.
 pub(super) async fn read_header(file: &File) -> Result<Option<SegmentHeader>, IoError> {
@@ -311,7 +300,7 @@ impl SegmentScanner {
             let (source, 1..) = (self.source.clone(), left) else { return Ok(()) };
             let (len, before) = (left.min(self.step_bytes), self.buffer.len());
             match source.read(from, len).await {
-                Ok(piece) => self.buffer.extend_from_slice(&piece),
+                Ok(read) => self.buffer.extend_from_slice(&read),
                 Err(error) if is_unreadable(&error) => self.fill_by_blocks(&*source, from, len).await?,
                 Err(error) => return Err(error.into()),
             }
@@ -335,8 +324,8 @@ impl SegmentScanner {
             let next = (block_floor(from) + BLOCK_BYTES as u64).min(to);
             let len = usize::try_from(next - from).expect("at most a block");
             match source.read(from, len).await {
-                Ok(piece) if piece.is_empty() => break,
-                Ok(piece) => self.buffer.extend_from_slice(&piece),
+                Ok(read) if read.is_empty() => break,
+                Ok(read) => self.buffer.extend_from_slice(&read),
                 Err(error) if is_unreadable(&error) => {
                     self.unreadable.insert(block_floor(from));
                     self.buffer.resize(self.buffer.len() + len, 0);

@@ -1,20 +1,17 @@
 //! Checks that the files of a log still contain what was written to them. The files are reopened by path, because an
 //! open file stays readable after it was removed or replaced.
 
-use super::checkpoint::read_checkpoint;
+use super::PartitionLog;
 use super::reader::SegmentReader;
 use super::scanner::{SegmentScanner, read_header};
 use super::segment::Segment;
-use super::{PartitionLog, StorageError};
-use crate::read_errors::is_unreadable;
-use crate::source::SegmentSource;
-use crate::status::Work;
+use super::source::SegmentSource;
+use crate::files::{StorageError, is_unreadable, read_checkpoint};
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, World, resize_work_memory};
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
-use ringlog_log::damage::parse_loss_file_name;
 use ringlog_log::layout::{Layout, PAGE_BYTES};
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -31,6 +28,17 @@ pub(crate) struct SegmentCheck {
 }
 
 impl SegmentCheck {
+    /// The check of the first segment from an offset on.
+    pub(crate) fn first_from(log: &PartitionLog, from: Offset) -> Option<Self> {
+        log.segments.checkable().find(|segment| segment.base >= from).map(|segment| SegmentCheck {
+            source: SegmentSource::new(
+                &log.journal,
+                segment.files.reopened(&log.dir, segment.layout().clone()),
+            ),
+            reader: SegmentReader::of(segment, log),
+        })
+    }
+
     /// The offset after the checked part of the log.
     #[must_use]
     pub(crate) fn next_offset(&self) -> Offset {
@@ -85,6 +93,11 @@ impl SegmentCheck {
         }
         Ok(())
     }
+
+    /// Whether the checked segment is still part of the log, and isn't being truncated or replaced.
+    pub(crate) fn is_current(&self, log: &PartitionLog) -> bool {
+        log.segment_with(self.reader.layout()).is_some()
+    }
 }
 
 /// The check that the files of a segment are in its directory.
@@ -103,89 +116,51 @@ pub(crate) struct CheckpointCheck {
 }
 
 impl CheckpointCheck {
+    #[must_use]
+    pub(crate) fn of(log: &PartitionLog) -> Self {
+        CheckpointCheck {
+            key: log.key,
+            files: log.journal.files.clone(),
+            dir: log.dir.clone(),
+            durable: log.checkpointed.durable,
+        }
+    }
+
     /// Reads the checkpoint.
     ///
     /// # Errors
     /// It is damaged, missing, or older than the last one that was written.
     pub(crate) async fn run(&self) -> Result<(), StorageError> {
         let found = read_checkpoint(&self.files, &self.dir, self.key).await?;
-        match found.map_or(0, |checkpoint| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
-            true => Err(StorageError::Corrupt { path: self.dir.join(CHECKPOINT_FILE_NAME), position: 0 }),
-            false => Ok(()),
-        }
-    }
-}
-
-impl PartitionLog {
-    /// The segments that have durable batches and aren't known to be damaged, oldest first.
-    fn checkable_segments(&self) -> impl Iterator<Item = &Segment> {
-        self.segments.iter().filter(|segment| segment.has_durable() && segment.damaged_at.is_none())
-    }
-
-    /// The checks of the segments from an offset on.
-    pub(crate) fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck> {
-        self.checkable_segments().filter(move |segment| segment.base >= from).map(|segment| SegmentCheck {
-            source: SegmentSource::new(
-                &self.journal,
-                segment.files.reopened(&self.dir, segment.layout().clone()),
-            ),
-            reader: SegmentReader::of(segment, self),
-        })
-    }
-
-    pub(crate) fn name_checks(&self) -> Vec<NameCheck> {
-        let check = |segment: &Segment| NameCheck {
-            paths: segment.needed_paths().map(PathBuf::from).collect(),
-            layout: segment.files.shared_layout().clone(),
-        };
-        self.checkable_segments().map(check).filter(|check| !check.paths.is_empty()).collect()
-    }
-
-    /// Returns an error if a segment's file is missing from `names`, a directory listing that was taken after `check`
-    /// was created.
-    pub(crate) fn find_missing(&self, check: &NameCheck, names: &[String]) -> Option<StorageError> {
-        let mut needed = check.paths.iter().filter_map(|path| path.file_name()?.to_str());
-        let is_missing = needed.any(|name| names.binary_search_by(|other| other.as_str().cmp(name)).is_err());
-        let segment = self.segment_with(&check.layout).filter(|_| is_missing)?;
-        Some(StorageError::Corrupt { path: segment.path().to_owned(), position: 0 })
-    }
-
-    /// Whether the checked segment is still part of the log, and isn't being truncated or replaced.
-    pub(crate) fn is_unchanged(&self, check: &SegmentCheck) -> bool {
-        self.segment_with(check.reader.layout()).is_some()
-    }
-
-    /// The segment that has this layout, unless segments are being truncated or replaced.
-    pub(super) fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment> {
-        let found = self.segments.iter().find(|segment| Rc::ptr_eq(segment.files.shared_layout(), layout));
-        found.filter(|_| !self.is_truncating() && !self.status.has(Work::Replacement))
-    }
-
-    /// Whether the log has ever had a batch or a checkpoint.
-    pub(crate) fn has_stored(&self) -> bool {
-        self.durable > 0 || self.checkpointed.has_marker
-    }
-
-    #[must_use]
-    pub(crate) fn checkpoint_check(&self) -> CheckpointCheck {
-        CheckpointCheck {
-            key: self.key,
-            files: self.journal.files.clone(),
-            dir: self.dir.clone(),
-            durable: self.checkpointed.durable,
+        if found.map_or(0, |checkpoint| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
+            Err(StorageError::Corrupt { path: self.dir.join(CHECKPOINT_FILE_NAME), position: 0 })
+        } else {
+            Ok(())
         }
     }
 
     /// Whether the checkpoint hasn't advanced since the check began, and no truncation is in progress.
     #[must_use]
-    pub(crate) fn is_checkpoint_unchanged(&self, check: &CheckpointCheck) -> bool {
-        !self.is_truncating() && self.checkpointed.durable == check.durable
+    pub(crate) fn is_current(&self, log: &PartitionLog) -> bool {
+        !log.is_truncating() && log.checkpointed.durable == self.durable
+    }
+}
+
+impl NameCheck {
+    pub(crate) fn all(log: &PartitionLog) -> Vec<Self> {
+        let check = |segment: &Segment| NameCheck {
+            paths: segment.needed_paths().map(PathBuf::from).collect(),
+            layout: segment.files.shared_layout().clone(),
+        };
+        log.segments.checkable().map(check).filter(|check| !check.paths.is_empty()).collect()
     }
 
-    /// Forgets the lost offset ranges whose loss files the operator has removed. `names` is a listing of the directory,
-    /// and `before` has the ranges that were known before that listing.
-    pub(crate) fn forget_lost(&mut self, before: &[std::ops::Range<Offset>], names: &[String]) {
-        let recorded: Vec<_> = names.iter().filter_map(|name| parse_loss_file_name(name)).collect();
-        self.lost.retain(|offsets| recorded.contains(offsets) || !before.contains(offsets));
+    /// Returns an error if a segment's file is missing from `names`, a directory listing that was taken after this check
+    /// was created.
+    pub(crate) fn find_missing(&self, log: &PartitionLog, names: &[String]) -> Option<StorageError> {
+        let mut needed = self.paths.iter().filter_map(|path| path.file_name()?.to_str());
+        let is_missing = needed.any(|name| names.binary_search_by(|other| other.as_str().cmp(name)).is_err());
+        let segment = log.segment_with(&self.layout).filter(|_| is_missing)?;
+        Some(StorageError::Corrupt { path: segment.path().to_owned(), position: 0 })
     }
 }

@@ -1,8 +1,8 @@
 //! The state of one segment in memory.
 
-use super::cache::CachedRanges;
+use super::source::{SegmentFiles, SegmentSource};
+use crate::files::CachedRanges;
 use crate::journal::{BatchEnd, Journal, PartSlot};
-use crate::source::{SegmentFiles, SegmentSource};
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_io::{File, Files, IoError};
@@ -23,7 +23,7 @@ pub(crate) async fn write_header(files: &Files, file: &File, header: &SegmentHea
 /// What readers have needed of a segment from the disk.
 #[derive(Clone, Default)]
 pub(super) struct Gathered {
-    /// The spans below this position count as read.
+    /// The extents below this position count as read.
     end: Cell<u64>,
     /// The bytes that were read since `end` has moved.
     bytes: Cell<u64>,
@@ -46,7 +46,7 @@ impl Gathered {
 
 /// One segment of a log.
 #[derive(Clone)]
-pub(super) struct Segment {
+pub(crate) struct Segment {
     /// The base offset.
     pub(super) base: Offset,
     /// `Some` if compaction wrote the segment: the offset after its last batch, which may be lower than `next`.

@@ -1,32 +1,30 @@
-//! Sorting: copies stretches of a log's spans from the journal to its segment files, at their positions. A piece that the
-//! journal has lost is zeros in the file too, and a repair mends it. A read error ends the work on its span instead,
+//! Sorting: copies stretches of a log's extents from the journal to its segment files, at their positions. A fragment that the
+//! journal has lost is zeros in the file too, and a repair mends it. A read error ends the work on its extent instead,
 //! because the zeros could replace the only intact copy.
 
+use super::PartitionLog;
 use super::missing::is_file_short;
 use super::scanner::read_header;
 use super::segment::{Segment, write_header};
-use super::{PartitionLog, StorageError};
+use super::source::SegmentSource;
+use super::status::{Claim, Work};
+use crate::files::{StorageError, is_unreadable};
 use crate::journal::{Journal, may_concern};
-use crate::read_errors::is_unreadable;
-use crate::source::SegmentSource;
-use crate::status::{Claim, Work};
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::Address;
-use ringlog_log::layout::{IndexEntry, Sorted, Span};
-use ringlog_log::plan::{Demand, Scattered};
+use ringlog_log::layout::{Extent, IndexEntry, Sorted};
 use ringlog_log::segment::{SegmentHeader, block_ceil, block_floor};
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Duration;
 
-/// What a job sorts of the spans that it gets.
+/// What a job sorts of the extents that it gets.
 #[derive(Clone, Debug)]
-pub(crate) enum Wanted {
-    /// The pieces that begin at these addresses.
+pub(super) enum SortRange {
+    /// The fragments that begin at these addresses.
     Addresses(Range<Address>),
-    /// The bytes from this position on, which is the start of a piece.
+    /// The bytes from this position on, which is the start of a fragment.
     From(u64),
 }
 
@@ -37,12 +35,12 @@ pub(crate) struct SortStep {
     pub(crate) operations: u32,
 }
 
-/// The stretch of one span that a job copies.
-struct SpanSort {
+/// The stretch of one extent that a job copies.
+struct ExtentSort {
     header: SegmentHeader,
     source: SegmentSource,
-    span: Span,
-    wanted: Wanted,
+    extent: Extent,
+    wanted: SortRange,
     /// The end of the segment's durable bytes.
     durable: u64,
     /// The stretch, once it was found, and the next position to write, a multiple of the block size.
@@ -52,39 +50,39 @@ struct SpanSort {
     skips_unreadable: bool,
 }
 
-impl SpanSort {
-    /// Finds the wanted pieces, as far as they begin within `bytes_max` bytes.
+impl ExtentSort {
+    /// Finds the wanted fragments, as far as they begin within `bytes_max` bytes.
     async fn find_stretch(&self, bytes_max: u64) -> Result<Sorted, IoError> {
-        let (span, source) = (&self.span, &self.source);
-        let end = span.positions.end.min(self.durable);
+        let (extent, source) = (&self.extent, &self.source);
+        let end = extent.positions.end.min(self.durable);
         let (address, position) = (
-            |it: &IndexEntry| it.extent.map(|it| it.address),
+            |it: &IndexEntry| it.location.map(|it| it.address),
             |it: Option<IndexEntry>| it.map_or(end, |it| it.position.min(end)),
         );
         let (from, addresses) = match &self.wanted {
-            Wanted::Addresses(wanted) if wanted.start <= span.addresses.start => {
-                (span.positions.start, wanted.clone())
+            SortRange::Addresses(wanted) if wanted.start <= extent.addresses.start => {
+                (extent.positions.start, wanted.clone())
             }
-            Wanted::Addresses(wanted) => (
-                position(source.first_piece_not(span, &|it| address(it) < Some(wanted.start)).await?),
+            SortRange::Addresses(wanted) => (
+                position(source.first_fragment_not(extent, &|it| address(it) < Some(wanted.start)).await?),
                 wanted.clone(),
             ),
-            Wanted::From(from) if *from <= span.positions.start => {
-                (span.positions.start, span.addresses.clone())
+            SortRange::From(from) if *from <= extent.positions.start => {
+                (extent.positions.start, extent.addresses.clone())
             }
-            Wanted::From(from) => {
-                let first = source.first_piece_not(span, &|it| it.position < *from).await?;
+            SortRange::From(from) => {
+                let first = source.first_fragment_not(extent, &|it| it.position < *from).await?;
                 (
                     position(first),
-                    first.as_ref().and_then(address).unwrap_or(span.addresses.start)..span.addresses.end,
+                    first.as_ref().and_then(address).unwrap_or(extent.addresses.start)..extent.addresses.end,
                 )
             }
         };
         let limit = end.min(from.saturating_add(bytes_max));
         let next = source
-            .first_piece_not(span, &|it| it.position < limit && address(it) < Some(addresses.end))
+            .first_fragment_not(extent, &|it| it.position < limit && address(it) < Some(addresses.end))
             .await?;
-        let after = next.as_ref().and_then(address).unwrap_or(span.addresses.end);
+        let after = next.as_ref().and_then(address).unwrap_or(extent.addresses.end);
         Ok(Sorted { positions: from..position(next).max(from), addresses: addresses.start..after })
     }
 
@@ -135,11 +133,11 @@ impl SpanSort {
 
     /// Reads a range in which the segment's file has a bad sector, so that the bytes from the journal are kept.
     async fn fill_by_parts(&mut self, at: u64, bytes: &mut [u8]) -> Result<u32, IoError> {
-        let span = self.span.positions.clone();
+        let extent = self.extent.positions.clone();
         let index = |position: u64| {
             usize::try_from(position.saturating_sub(at)).unwrap_or(usize::MAX).min(bytes.len())
         };
-        let (start, end) = (index(span.start), index(span.end));
+        let (start, end) = (index(extent.start), index(extent.end));
         let reads = self.fill(at + start as u64, &mut bytes[start..end]).await?;
         for part in [0..start, end..bytes.len()] {
             match self.fill(at + part.start as u64, &mut bytes[part.clone()]).await {
@@ -156,8 +154,8 @@ impl SpanSort {
 
 /// Copies bytes of one log to its segment files.
 pub(crate) struct SortJob {
-    spans: Vec<SpanSort>,
-    /// The index of the span that is being copied, and the bytes that later stretches may have.
+    extents: Vec<ExtentSort>,
+    /// The index of the extent that is being copied, and the bytes that later stretches may have.
     current: usize,
     bytes_left: u64,
     /// The name of a file may not be durable.
@@ -166,28 +164,39 @@ pub(crate) struct SortJob {
 }
 
 impl SortJob {
+    /// Begins to sort the durable fragments at some addresses, up to about `bytes_max`. `None` if there are none, or other
+    /// work has the files.
+    pub(crate) fn begin(log: &PartitionLog, addresses: &Range<Address>, bytes_max: u64) -> Option<Self> {
+        if [Work::Exclusive, Work::Sort, Work::Repair].into_iter().any(|work| log.status.has(work)) {
+            return None;
+        }
+        let sound = log.segments.iter().filter(|segment| segment.damaged_at.is_none());
+        let wanted = sound.map(|segment| (segment, SortRange::Addresses(addresses.clone())));
+        SortJob::new(&log.journal, wanted, bytes_max, Some(log.status.claim(Work::Sort)))
+    }
+
     /// A job for the wanted bytes of some segments, up to about `bytes_max`. `None` if they have none.
     pub(super) fn new<'a>(
         journal: &Rc<Journal>,
-        segments: impl Iterator<Item = (&'a Segment, Wanted)>,
+        segments: impl Iterator<Item = (&'a Segment, SortRange)>,
         bytes_max: u64,
         claim: Option<Claim>,
     ) -> Option<Self> {
-        let mut spans = Vec::new();
+        let mut extents = Vec::new();
         for (segment, wanted) in segments {
-            let is_wanted = |span: &&Span| match &wanted {
-                Wanted::Addresses(addresses) => span.overlaps(addresses),
-                Wanted::From(from) => span.positions.end > *from,
+            let is_wanted = |extent: &&Extent| match &wanted {
+                SortRange::Addresses(addresses) => extent.overlaps(addresses),
+                SortRange::From(from) => extent.positions.end > *from,
             };
             let (header, durable) = (segment.header(), segment.durable.end);
-            for span in
-                segment.layout().spans().iter().filter(is_wanted).filter(|it| it.positions.start < durable)
+            for extent in
+                segment.layout().extents().iter().filter(is_wanted).filter(|it| it.positions.start < durable)
             {
-                let (source, span, wanted) = (segment.source(journal), span.clone(), wanted.clone());
-                spans.push(SpanSort {
+                let (source, extent, wanted) = (segment.source(journal), extent.clone(), wanted.clone());
+                extents.push(ExtentSort {
                     header,
                     source,
-                    span,
+                    extent,
                     wanted,
                     durable,
                     stretch: None,
@@ -196,8 +205,8 @@ impl SortJob {
                 });
             }
         }
-        (!spans.is_empty()).then_some(SortJob {
-            spans,
+        (!extents.is_empty()).then_some(SortJob {
+            extents,
             current: 0,
             bytes_left: bytes_max,
             has_new_file: false,
@@ -207,7 +216,7 @@ impl SortJob {
 
     /// Lets the job write zeros for what it can't read.
     pub(crate) fn skip_unreadable(&mut self) {
-        self.spans.iter_mut().for_each(|it| it.skips_unreadable = true);
+        self.extents.iter_mut().for_each(|it| it.skips_unreadable = true);
     }
 
     /// Makes one write of at most `step_bytes`, a multiple of the block size. `None` if all is written.
@@ -217,20 +226,20 @@ impl SortJob {
     /// used any more.
     pub(crate) async fn write_step(&mut self, step_bytes: usize) -> Result<Option<SortStep>, StorageError> {
         assert!(step_bytes.is_multiple_of(BLOCK_BYTES), "direct I/O writes whole blocks");
-        while let Some(it) = self.spans.get_mut(self.current) {
+        while let Some(it) = self.extents.get_mut(self.current) {
             let outcome = match it.stretch.clone() {
                 None if self.bytes_left == 0 => break,
                 // A write would give a missing file its full size, and a repair would take the zeros for damage.
-                None if matches!(it.wanted, Wanted::Addresses(_))
+                None if matches!(it.wanted, SortRange::Addresses(_))
                     && is_file_short(&it.source, it.durable).await? =>
                 {
                     it.damaged_at = Some(0);
                     Ok(None)
                 }
                 None => match it.find_stretch(self.bytes_left).await {
-                    // The wanted pieces aren't durable, and the span must not be divided within their batch.
+                    // The wanted fragments aren't durable, and the extent must not be divided within their batch.
                     Ok(stretch)
-                        if stretch.positions.start >= it.durable && it.durable < it.span.positions.end =>
+                        if stretch.positions.start >= it.durable && it.durable < it.extent.positions.end =>
                     {
                         Ok(None)
                     }
@@ -254,9 +263,9 @@ impl SortJob {
                     return Ok(Some(step));
                 }
                 Ok(None) => {}
-                // The span stays in the journal, where a repair searches for the pieces that its index has lost.
+                // The extent stays in the journal, where a repair searches for the fragments that its index has lost.
                 Err(error) if is_unreadable(&error) => {
-                    (it.stretch, it.damaged_at) = (None, Some(it.span.positions.start))
+                    (it.stretch, it.damaged_at) = (None, Some(it.extent.positions.start))
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -270,15 +279,15 @@ impl SortJob {
         self.bytes_left
     }
 
-    /// Whether the job has found the stretches of all its spans.
+    /// Whether the job has found the stretches of all its extents.
     pub(crate) fn is_complete(&self) -> bool {
-        self.spans.iter().all(|it| it.stretch.is_some() || it.damaged_at.is_none())
+        self.extents.iter().all(|it| it.stretch.is_some() || it.damaged_at.is_none())
     }
 
     /// The written files.
     fn files(&self) -> Vec<File> {
         let mut written: Vec<_> =
-            self.spans.iter().filter(|it| it.stretch.is_some()).map(|it| it.source.files()).collect();
+            self.extents.iter().filter(|it| it.stretch.is_some()).map(|it| it.source.files()).collect();
         written.dedup_by_key(|files| files.id());
         written.into_iter().filter_map(|files| files.data().if_open()).collect()
     }
@@ -291,7 +300,7 @@ impl SortJob {
     pub(crate) async fn flush(&self, files: &Files) -> Result<(), StorageError> {
         join_all(self.files().iter().map(|it| it.sync())).await.into_iter().collect::<Result<(), _>>()?;
         if self.has_new_file {
-            files.sync_dir(self.spans[0].source.files().dir()).await?;
+            files.sync_dir(self.extents[0].source.files().dir()).await?;
         }
         Ok(())
     }
@@ -308,16 +317,16 @@ impl SortJob {
         }
     }
 
-    /// Leaves the stretches with unreadable pieces in the journal, because their file may only be missing.
-    pub(crate) fn keep_damaged_spans(&mut self) {
-        self.spans.iter_mut().filter(|it| it.damaged_at.is_some()).for_each(|it| it.stretch = None);
+    /// Leaves the stretches with unreadable fragments in the journal, because their file may only be missing.
+    pub(crate) fn keep_damaged_extents(&mut self) {
+        self.extents.iter_mut().filter(|it| it.damaged_at.is_some()).for_each(|it| it.stretch = None);
     }
 
     /// Records in the layouts that the job is durable. Returns the stretches that they have given up, and the damage
     /// that the job has come across.
-    pub(super) fn end(self) -> (Vec<Span>, Vec<StorageError>) {
+    pub(super) fn note_sorted(self) -> (Vec<Extent>, Vec<StorageError>) {
         let (mut sorted, mut damage) = (Vec::new(), Vec::new());
-        for SpanSort { source, stretch, damaged_at, .. } in self.spans {
+        for ExtentSort { source, stretch, damaged_at, .. } in self.extents {
             let files = source.files();
             assert!(
                 stretch.as_ref().is_none_or(|(it, at)| *at >= it.positions.end),
@@ -331,67 +340,14 @@ impl SortJob {
         }
         (sorted, damage)
     }
-}
 
-impl PartitionLog {
-    /// Adds the spans that could be sorted for their readers, under the number `log`.
-    pub(crate) fn add_scattered(
-        &self,
-        log: usize,
-        lifetime: Duration,
-        erase_within: Duration,
-        spans: &mut Vec<Scattered>,
-    ) {
-        let (log_bytes, is_ready) =
-            (self.size_bytes(), !self.status.has(Work::Exclusive) && !self.status.has(Work::Repair));
-        let served = if self.conf.is_tiered { Duration::ZERO } else { lifetime };
-        for segment in self.segments.iter().filter(|it| is_ready && it.damaged_at.is_none()) {
-            for span in segment.layout().spans() {
-                let demand = Demand::of(
-                    self.conf.compaction.is_some(),
-                    served,
-                    segment.gathered.covers(span.positions.start),
-                );
-                spans.push(Scattered {
-                    log,
-                    log_bytes,
-                    span: span.clone(),
-                    demand,
-                    outlives_erasure: lifetime > erase_within,
-                });
-            }
-        }
-    }
-
-    /// Whether a span with durable bytes reaches some addresses.
-    pub(crate) fn has_durable_at(&self, addresses: &Range<Address>) -> bool {
-        let has_it = |it: &Segment| {
-            it.layout()
-                .spans()
-                .iter()
-                .any(|span| span.overlaps(addresses) && span.positions.start < it.durable.end)
-        };
-        self.segments.iter().any(has_it)
-    }
-
-    /// Begins to sort the durable pieces at some addresses, up to about `bytes_max`. `None` if there are none, or other
-    /// work has the files.
-    pub(crate) fn begin_sort(&self, addresses: &Range<Address>, bytes_max: u64) -> Option<SortJob> {
-        if [Work::Exclusive, Work::Sort, Work::Repair].into_iter().any(|work| self.status.has(work)) {
-            return None;
-        }
-        let sound = self.segments.iter().filter(|segment| segment.damaged_at.is_none());
-        let wanted = sound.map(|segment| (segment, Wanted::Addresses(addresses.clone())));
-        SortJob::new(&self.journal, wanted, bytes_max, Some(self.status.claim(Work::Sort)))
-    }
-
-    /// Records that a job is durable. Returns whether it has changed a span, and the damage that it has come across.
-    pub(crate) fn end_sort(&mut self, mut job: SortJob) -> (bool, Vec<StorageError>) {
-        assert!(self.status.has(Work::Sort), "a sort ends in the log that began it");
-        job.keep_damaged_spans();
-        let (sorted, damage) = job.end();
+    /// Records that a job is durable. Returns whether it has changed an extent, and the damage that it has come across.
+    pub(crate) fn end(mut self, log: &mut PartitionLog) -> (bool, Vec<StorageError>) {
+        assert!(log.status.has(Work::Sort), "a sort ends in the log that began it");
+        self.keep_damaged_extents();
+        let (sorted, damage) = self.note_sorted();
         let has_changed = !sorted.is_empty();
-        self.holds.release(&self.journal, sorted);
+        log.holds.release(&log.journal, sorted);
         (has_changed, damage)
     }
 }

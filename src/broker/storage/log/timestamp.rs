@@ -1,9 +1,10 @@
 //! Searches the log for the first record with at least a given timestamp (rows 95 and 96 of
 //! `docs/internals/kafka-behaviour.md`).
 
+use super::PartitionLog;
 use super::reader::{BatchCursor, SegmentReader};
 use super::segment::Segment;
-use super::{PartitionLog, StorageError};
+use crate::files::StorageError;
 use bytes::Bytes;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{LeaderEpoch, Offset};
@@ -14,7 +15,7 @@ use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch, window_b
 const STRIDE: u64 = 64 * 1024;
 
 /// A planned search.
-pub struct TimestampPlan {
+pub(crate) struct TimestampPlan {
     /// The segments that may have the record, oldest first.
     segments: Vec<SegmentReader>,
     timestamp: i64,
@@ -30,43 +31,24 @@ pub struct TimestampAndOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-impl PartitionLog {
+impl TimestampPlan {
     /// Plans a search for the first record with at least this timestamp and an offset from `from` up to, but not
     /// including, `upto`. The files may still have records below the log start offset, so `from` must not be lower than
     /// that.
     #[must_use]
-    pub(crate) fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
+    pub(crate) fn of(log: &PartitionLog, timestamp: i64, from: Offset, upto: Offset) -> Self {
         let may_have = |segment: &&Segment| segment.next > from && segment.largest_timestamp() >= timestamp;
         let segments =
-            self.segments.iter().filter(may_have).map(|segment| SegmentReader::of_whole(segment, self));
+            log.segments.iter().filter(may_have).map(|segment| SegmentReader::of_whole(segment, log));
         TimestampPlan { segments: segments.collect(), timestamp, from, upto }
     }
 
-    /// Plans a search for the first record with the log's largest timestamp. As in Apache Kafka, nothing is found if
-    /// that record isn't below `upto`.
-    #[must_use]
-    pub(crate) fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan {
-        match self.largest_timestamp() {
-            i64::MIN => TimestampPlan { segments: Vec::new(), timestamp: i64::MAX, from: 0, upto },
-            timestamp => self.plan_timestamp(timestamp, 0, upto),
-        }
-    }
-
-    /// The largest timestamp in the log; `i64::MIN` if the log is empty.
-    #[must_use]
-    pub(crate) fn largest_timestamp(&self) -> i64 {
-        let largest = self.segments.iter().map(|segment| segment.largest_timestamp());
-        largest.max().unwrap_or(i64::MIN)
-    }
-}
-
-impl TimestampPlan {
     /// Returns the record, or `None` if no record matches. For a batch that can't be decoded, the result is its first
     /// offset, so that a consumer that starts there misses nothing. Earlier builds accepted such batches.
     ///
     /// # Errors
     /// The file can't be read, or is damaged.
-    pub async fn run(
+    pub(crate) async fn run(
         self,
         world: &World,
         mut memory: WorkMemory,

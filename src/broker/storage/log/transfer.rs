@@ -4,25 +4,26 @@
 //! the producers and leader epochs that its remaining batches don't show. Each round brings it up to a snapshot of the
 //! original. A segment that was deleted, truncated or rewritten meanwhile is a new segment, and is copied again.
 
+use super::PartitionLog;
+use super::append::Appender;
 use super::checkpoint::CheckpointJob;
+use super::contents::LogContents;
 use super::loss::copy_readable;
 use super::reader::SegmentReader;
 use super::scanner::SegmentScanner;
-use super::segment::write_header;
-use super::{PartitionLog, StorageError};
-use crate::files::{remove_if_exists, write_at};
+use super::segment::{Segment, write_header};
+use super::source::SegmentSource;
+use super::status::Work;
+use crate::files::{StorageError, remove_if_exists, write_at};
 use crate::journal::Journal;
-use crate::source::SegmentSource;
-use crate::status::Work;
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError, World, resize_work_memory};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, SegmentInfo};
-use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::{Layout, OffsetPosition, PAGE_BYTES, PageId};
-use ringlog_log::producers::ProducerStates;
+use ringlog_log::rope::Rope;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
@@ -49,6 +50,54 @@ impl Departure {
     pub(super) fn start_at(&mut self, offset: Offset) {
         self.start = Some(offset);
     }
+
+    /// Whether no other work is changing the segments, or is about to.
+    pub(crate) fn may_begin(log: &PartitionLog) -> bool {
+        // A follower's start offset may have passed its durable batches, and the checkpoint would then end inside the others.
+        let changes = [Work::Compaction, Work::Repair, Work::Truncation, Work::Checkpoint];
+        !changes.into_iter().any(|work| log.status.has(work))
+            && log.segments.damage().is_none()
+            && log.log_start <= log.durable
+    }
+
+    /// Begins the last step of a move. Returns the state that the copy has to reach, or `None` if the next commit has to come first.
+    pub(crate) fn begin(
+        log: &mut PartitionLog,
+        contents: &dyn LogContents,
+    ) -> Option<(Snapshot, Checkpoint)> {
+        let mut departure = Departure::default();
+        // Batches stay in memory until they are durable, so a log can also leave a full disk.
+        for segment in log.segments.iter().filter(|it| !it.is_durable()) {
+            let mut rope = Rope::at(segment.durable.end);
+            log.journal.extend_from_memory(&segment.layout(), &mut rope, segment.end);
+            // A batch may span two entries of the journal, and the first may have been written and left the cache.
+            if rope.end() < segment.end {
+                return None;
+            }
+            departure.keep(rope.slices(segment.durable.end, segment.end).concat().into());
+        }
+
+        log.departure = Some(Box::new(departure));
+        Some((Snapshot::of(log), log.checkpoint(contents)))
+    }
+
+    /// Lets a log stay. Returns whether it was departing.
+    pub(crate) fn cancel(log: &mut PartitionLog) -> bool {
+        log.departure.take().is_some()
+    }
+
+    /// Gives a copy that was just opened what its original has got since the last snapshot.
+    pub(crate) fn hand_over(original: &mut PartitionLog, log: &mut PartitionLog, now_ms: i64) {
+        let Departure { start, batches } = *original.departure.take().expect("the original is departing");
+        start.into_iter().for_each(|at| Appender::of(log).start_at(at, now_ms));
+        for mut rest in batches {
+            while let Some(meta) = BatchMeta::read(&rest) {
+                Appender::of(log).append_copy(&rest.split_to(meta.bytes), &meta, now_ms);
+            }
+        }
+        log.set_log_start(original.log_start);
+        log.conf = original.conf.clone();
+    }
 }
 
 /// The durable part of a segment.
@@ -65,88 +114,6 @@ pub(crate) struct Snapshot {
     /// The small files beside the checkpoint: records of losses, and the note of a cut.
     notes: Vec<PathBuf>,
     files: Files,
-}
-
-impl PartitionLog {
-    pub(crate) fn snapshot(&self) -> Snapshot {
-        let original = |segment: &super::Segment| {
-            let info = segment.stored()?.info;
-            let SegmentInfo { next_offset, end, largest_timestamp, .. } = info;
-            let compacted = segment.compacted.map(|read_end| CompactionSummary {
-                next_offset,
-                read_end,
-                end,
-                largest_timestamp,
-            });
-            let (reader, source) = (SegmentReader::of(segment, self), segment.source(&self.journal));
-            Some(Original { header: SegmentHeader { compacted, ..segment.header() }, info, reader, source })
-        };
-        let losses = self.loss_files().into_iter();
-        let notes = losses.chain(self.cut_epoch.map(|epoch| self.cut_note(epoch))).collect();
-        Snapshot {
-            segments: self.segments.iter().map_while(original).collect(),
-            notes,
-            files: self.journal.files.clone(),
-        }
-    }
-
-    /// Whether the segment with this layout is still a part of the log.
-    pub(crate) fn has_segment(&self, layout: &Rc<RefCell<Layout>>) -> bool {
-        self.segment_with(layout).is_some()
-    }
-
-    pub(crate) fn is_departing(&self) -> bool {
-        self.departure.is_some()
-    }
-
-    /// Whether no other work is changing the segments, or is about to.
-    pub(crate) fn may_depart(&self) -> bool {
-        // A follower's start offset may have passed its durable batches, and the checkpoint would then end inside the others.
-        let changes = [Work::Compaction, Work::Repair, Work::Truncation, Work::Checkpoint];
-        !changes.into_iter().any(|work| self.status.has(work))
-            && self.damage().is_none()
-            && self.log_start <= self.durable
-    }
-
-    /// Begins the last step of a move. Returns the state that the copy has to reach, or `None` if the next commit has to come first.
-    pub(crate) fn begin_departure(
-        &mut self,
-        producers: &ProducerStates,
-        epochs: &EpochCache,
-        high_watermark: Offset,
-    ) -> Option<(Snapshot, Checkpoint)> {
-        let mut departure = Departure::default();
-        // Batches stay in memory until they are durable, so a log can also leave a full disk.
-        for segment in self.segments.iter().filter(|it| !it.is_durable()) {
-            let mut rope = super::Rope::at(segment.durable.end);
-            self.journal.extend_from_memory(&segment.layout(), &mut rope, segment.end);
-            // A batch may span two entries of the journal, and the first may have been written and left the cache.
-            if rope.end() < segment.end {
-                return None;
-            }
-            departure.keep(rope.slices(segment.durable.end, segment.end).concat().into());
-        }
-
-        self.departure = Some(Box::new(departure));
-        Some((self.snapshot(), self.checkpoint(producers, epochs, high_watermark)))
-    }
-
-    pub(crate) fn end_departure(&mut self) -> Option<Box<Departure>> {
-        self.departure.take()
-    }
-
-    /// Gives a copy that was just opened what its original has got since the last snapshot.
-    pub(crate) fn succeed(&mut self, original: &mut PartitionLog, now_ms: i64) {
-        let Departure { start, batches } = *original.departure.take().expect("the original is departing");
-        start.into_iter().for_each(|at| self.start_at(at, now_ms));
-        for mut rest in batches {
-            while let Some(meta) = BatchMeta::read(&rest) {
-                self.append_copy(&rest.split_to(meta.bytes), &meta, now_ms);
-            }
-        }
-        self.set_log_start(original.log_start);
-        self.conf = original.conf.clone();
-    }
 }
 
 /// Why a round has ended early.
@@ -265,9 +232,9 @@ impl LogCopy {
             assert_eq!(stored.info.end, copy.place.1, "the copy has caught up");
             stored.layout = copy.layout.stored(stored.info.end);
         }
-        // The journal may have pieces of an earlier log of the partition.
-        checkpoint.generation = self.journal.lanes.generation_after(Default::default());
-        checkpoint.covered = self.journal.lanes.settled();
+        // The journal may have fragments of an earlier log of the partition.
+        checkpoint.generation = self.journal.streams.generation_after(Default::default());
+        checkpoint.covered = self.journal.streams.settled();
         self.journal.files.create(&self.dir.join(CHECKPOINTED_FILE_NAME)).await?;
         CheckpointJob::of(&self.dir, self.key, &checkpoint).run(&self.journal.files).await
     }
@@ -355,5 +322,29 @@ impl CopiedSegment {
         self.layout.note_paged(stored.pages, stored.paged_end);
         self.layout.forget(true, |_| false);
         file.sync().await
+    }
+}
+
+impl Snapshot {
+    pub(crate) fn of(log: &PartitionLog) -> Self {
+        let original = |segment: &Segment| {
+            let info = segment.stored()?.info;
+            let SegmentInfo { next_offset, end, largest_timestamp, .. } = info;
+            let compacted = segment.compacted.map(|read_end| CompactionSummary {
+                next_offset,
+                read_end,
+                end,
+                largest_timestamp,
+            });
+            let (reader, source) = (SegmentReader::of(segment, log), segment.source(&log.journal));
+            Some(Original { header: SegmentHeader { compacted, ..segment.header() }, info, reader, source })
+        };
+        let losses = log.lost.files(&log.dir).into_iter();
+        let notes = losses.chain(log.cut_epoch.map(|epoch| log.cut_note(epoch))).collect();
+        Snapshot {
+            segments: log.segments.iter().map_while(original).collect(),
+            notes,
+            files: log.journal.files.clone(),
+        }
     }
 }

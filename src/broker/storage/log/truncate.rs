@@ -3,7 +3,7 @@
 //! The truncated batches are valid. If they were still on the device after other batches were appended before them, a
 //! restart could take them for a part of the log. So a truncation removes every trace of them, in this order:
 //!
-//! 1. A checkpoint ends the log before them. Its new generation makes their pieces in the journal void, and it says that
+//! 1. A checkpoint ends the log before them. Its new generation makes their fragments in the journal void, and it says that
 //!    the files may still have them.
 //! 2. Whole segments are removed.
 //! 3. The last remaining segment is truncated, and the rest of its last block is filled with zeros.
@@ -11,21 +11,20 @@
 //!
 //! After a crash in between, recovery completes the steps.
 
+use super::PartitionLog;
+use super::checkpoint::{CheckpointJob, Checkpointed};
+use super::contents::LogContents;
 use super::reader::{BatchCursor, SegmentReader};
 use super::segment::Segment;
-use super::{PartitionLog, StorageError};
-use crate::files::{remove_if_exists, sealed};
+use super::source::SegmentSource;
+use super::status::Work;
+use crate::files::{StorageError, remove_if_exists, sealed};
 use crate::journal::{BatchEnd, Holds, Journal};
-use crate::log::checkpoint::{CheckpointJob, Checkpointed};
-use crate::source::SegmentSource;
-use crate::status::{Claim, Work};
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
-use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::{IndexEntry, Layout, Page};
-use ringlog_log::producers::ProducerStates;
 use ringlog_log::segment::{block_ceil, block_floor};
 use ringlog_log::state::PriorState;
 use std::path::PathBuf;
@@ -52,12 +51,6 @@ pub(crate) struct TruncationPoint {
 }
 
 impl TruncationPoint {
-    /// The log end offset after the truncation. It can be lower than requested, because batches are kept whole.
-    #[must_use]
-    pub(crate) fn offset(&self) -> Offset {
-        self.offset
-    }
-
     fn is_segment_start(&self) -> bool {
         self.position <= SEGMENT_HEADER_BYTES as u64
     }
@@ -100,144 +93,8 @@ impl PartitionLog {
         self.obsolete_files.extend(earlier);
     }
 
-    /// Blocks all writes except those of the truncation that follows, while the claim lasts. All batches must be durable.
-    pub(crate) fn prepare_truncation(&self) -> Claim {
-        assert!(self.is_durable(), "no entry with batches of the log is being written");
-        self.status.claim(Work::Exclusive)
-    }
-
-    /// Plans the search for the last boundary between batches at or below an offset.
-    #[must_use]
-    pub(crate) fn plan_truncation(&self, to: Offset) -> TruncationPlan {
-        let after = self.segments.partition_point(|segment| segment.base <= to);
-        let segment = &self.segments[after.saturating_sub(1)];
-        let start = TruncationPoint {
-            base: segment.base,
-            position: SEGMENT_HEADER_BYTES as u64,
-            offset: segment.base,
-            page: None,
-        };
-        if to >= segment.next {
-            let end = TruncationPoint { position: segment.end, offset: segment.next, ..start };
-            return TruncationPlan { at: end, reader: None };
-        }
-        // A segment that compaction wrote takes no appends, so it is removed and fetched again as a whole.
-        if segment.compacted.is_some() || to <= segment.base {
-            return TruncationPlan { at: start, reader: None };
-        }
-        TruncationPlan {
-            at: TruncationPoint { offset: to, ..start },
-            reader: Some((SegmentReader::of(segment, self), segment.source(&self.journal))),
-        }
-    }
-
-    /// Begins a truncation. `producers` and `epochs` are the state as of the truncation point.
-    pub(crate) fn begin_truncation(
-        &self,
-        point: TruncationPoint,
-        producers: ProducerStates,
-        epochs: EpochCache,
-        high_watermark: Offset,
-    ) -> TruncationJob {
-        let index = self.segments.partition_point(|segment| segment.base < point.base);
-        let own = Some(&self.segments[index]).filter(|_| !point.is_segment_start());
-        let kept = index + usize::from(own.is_some_and(|own| own.end == point.position));
-        let (offset, log_start) = (point.offset, self.log_start.min(point.offset));
-        let tail = own.filter(|_| kept == index).map(|own| own.truncated(point));
-        let checkpoint = Checkpoint {
-            log_start,
-            local_start: log_start,
-            durable: offset,
-            producers,
-            epochs,
-            segments: self.segments.range(..kept).chain(&tail).map_while(Segment::stored).collect(),
-            first_dirty: self.first_dirty.min(offset),
-            high_watermark: high_watermark.min(offset),
-            ..Checkpoint::default()
-        };
-        self.truncation_job(checkpoint, kept, tail)
-    }
-
-    /// Begins to replace the log by an empty log that starts at an offset.
-    pub(crate) fn begin_restart(
-        &self,
-        at: Offset,
-        PriorState { producers, epochs }: PriorState,
-    ) -> TruncationJob {
-        let first_dirty = self.first_dirty.min(at);
-        let checkpoint = Checkpoint {
-            log_start: at,
-            local_start: at,
-            durable: at,
-            high_watermark: at,
-            producers,
-            epochs,
-            first_dirty,
-            ..Checkpoint::default()
-        };
-        self.truncation_job(checkpoint, 0, None)
-    }
-
-    fn truncation_job(&self, checkpoint: Checkpoint, kept: usize, tail: Option<Segment>) -> TruncationJob {
-        assert!(self.is_truncating(), "a truncation has exclusive access to the files");
-        assert!(!self.status.has(Work::Sort), "no sort writes truncated batches back");
-        assert!(!self.status.has(Work::Checkpoint), "no checkpoint brings truncated batches back");
-        let (generation, covered) =
-            (self.journal.lanes.generation_after(self.generation), self.journal.lanes.durable());
-        let removed = self.segments.range(kept + usize::from(tail.is_some())..).flat_map(Segment::paths);
-        // The deadline for the truncated pieces should be durable before they are void.
-        for segment in self.segments.range(kept..) {
-            let end = tail.as_ref().filter(|tail| tail.base == segment.base).map_or(0, |tail| tail.end);
-            for span in segment.layout().spans().iter().filter(|span| span.positions.end > end) {
-                self.journal.released.add(span);
-            }
-        }
-        TruncationJob {
-            journal: self.journal.clone(),
-            dir: self.dir.clone(),
-            key: self.key,
-            checkpoint: Checkpoint { generation, covered, ..checkpoint },
-            removed: removed.chain(self.obsolete_files.iter().cloned()).collect(),
-            tail,
-            kept,
-        }
-    }
-
-    /// Applies a completed truncation to the state in memory.
-    pub(crate) fn end_truncation(&mut self, job: TruncationJob, now_ms: i64) {
-        assert!(self.is_truncating(), "the exclusive access lasts until the memory matches the files");
-        let TruncationJob { checkpoint, tail, kept, .. } = job;
-        self.remove_segments(kept..self.segments.len());
-        self.segments.extend(tail);
-        if !self
-            .segments
-            .back()
-            .is_some_and(|last| last.layout().is_stored() && last.next == checkpoint.durable)
-        {
-            self.push_segment(checkpoint.durable, now_ms);
-        }
-        (self.generation, self.holds, self.obsolete_files) =
-            (checkpoint.generation, Holds::default(), Vec::new());
-        if checkpoint.segments.is_empty() {
-            self.epochs.borrow_mut().truncate_end(0);
-        }
-        self.log_start = checkpoint.log_start;
-        self.reset_end(checkpoint.durable);
-    }
-
-    /// Lets an empty log start at another offset. A restart finds that start by the first batch.
-    pub(crate) fn start_at(&mut self, at: Offset, now_ms: i64) {
-        assert_eq!(self.size_bytes(), 0, "the log is empty");
-        self.departure.iter_mut().for_each(|it| it.start_at(at));
-        self.segments.clear();
-        self.push_segment(at, now_ms);
-        self.log_start = at;
-        self.epochs.borrow_mut().truncate_end(0);
-        self.reset_end(at);
-    }
-
-    fn reset_end(&mut self, end: Offset) {
-        assert_eq!(self.active().next, end, "the next batch continues the active segment");
+    pub(super) fn reset_end(&mut self, end: Offset) {
+        assert_eq!(self.segments.active().next, end, "the next batch continues the active segment");
         assert!(self.log_start <= end, "a truncated log starts at or before its end");
         (self.durable, self.first_dirty) = (end, self.first_dirty.min(end));
         self.epochs.borrow_mut().truncate_end(end);
@@ -271,6 +128,31 @@ impl Segment {
 }
 
 impl TruncationPlan {
+    /// Plans the search for the last boundary between batches at or below an offset.
+    #[must_use]
+    pub(crate) fn of(log: &PartitionLog, to: Offset) -> Self {
+        let after = log.segments.partition_point(|segment| segment.base <= to);
+        let segment = &log.segments[after.saturating_sub(1)];
+        let start = TruncationPoint {
+            base: segment.base,
+            position: SEGMENT_HEADER_BYTES as u64,
+            offset: segment.base,
+            page: None,
+        };
+        if to >= segment.next {
+            let end = TruncationPoint { position: segment.end, offset: segment.next, ..start };
+            return TruncationPlan { at: end, reader: None };
+        }
+        // A segment that compaction wrote takes no appends, so it is removed and fetched again as a whole.
+        if segment.compacted.is_some() || to <= segment.base {
+            return TruncationPlan { at: start, reader: None };
+        }
+        TruncationPlan {
+            at: TruncationPoint { offset: to, ..start },
+            reader: Some((SegmentReader::of(segment, log), segment.source(&log.journal))),
+        }
+    }
+
     /// Finds the truncation point.
     ///
     /// # Errors
@@ -278,9 +160,10 @@ impl TruncationPlan {
     pub(crate) async fn run(self) -> Result<TruncationPoint, StorageError> {
         let Some((reader, source)) = self.reader else { return Ok(self.at) };
         let to = self.at.offset;
-        let mut cursor = BatchCursor::at(match reader.has_offset_gaps() {
-            true => IndexEntry::start(self.at.base),
-            false => reader.find(&|it| it.offset <= to).await?,
+        let mut cursor = BatchCursor::at(if reader.has_offset_gaps() {
+            IndexEntry::start(self.at.base)
+        } else {
+            reader.find(&|it| it.offset <= to).await?
         });
         let (mut offset, mut position) = cursor.place;
         // A stale copy of the index may point beyond the last batch.
@@ -299,6 +182,76 @@ impl TruncationPlan {
 }
 
 impl TruncationJob {
+    /// Begins to remove the end of a log.
+    pub(crate) fn cut(log: &PartitionLog, point: TruncationPoint, contents: &dyn LogContents) -> Self {
+        let index = log.segments.partition_point(|segment| segment.base < point.base);
+        let own = Some(&log.segments[index]).filter(|_| !point.is_segment_start());
+        let kept = index + usize::from(own.is_some_and(|own| own.end == point.position));
+        let (offset, log_start) = (point.offset, log.log_start.min(point.offset));
+        let (mut producers, mut epochs) = (contents.producers().clone(), contents.epochs().clone());
+        producers.truncate_end(offset);
+        epochs.truncate_end(offset);
+        let tail = own.filter(|_| kept == index).map(|own| own.truncated(point));
+        let checkpoint = Checkpoint {
+            log_start,
+            local_start: log_start,
+            durable: offset,
+            producers,
+            epochs,
+            segments: log.segments.range(..kept).chain(&tail).map_while(Segment::stored).collect(),
+            first_dirty: log.first_dirty.min(offset),
+            high_watermark: contents.high_watermark().min(offset),
+            ..Checkpoint::default()
+        };
+        Self::new(log, checkpoint, kept, tail)
+    }
+
+    /// Begins to replace the log by an empty log that starts at an offset.
+    pub(crate) fn restart(
+        log: &PartitionLog,
+        at: Offset,
+        PriorState { producers, epochs }: PriorState,
+    ) -> Self {
+        let first_dirty = log.first_dirty.min(at);
+        let checkpoint = Checkpoint {
+            log_start: at,
+            local_start: at,
+            durable: at,
+            high_watermark: at,
+            producers,
+            epochs,
+            first_dirty,
+            ..Checkpoint::default()
+        };
+        Self::new(log, checkpoint, 0, None)
+    }
+
+    fn new(log: &PartitionLog, checkpoint: Checkpoint, kept: usize, tail: Option<Segment>) -> Self {
+        assert!(log.is_truncating(), "a truncation has exclusive access to the files");
+        assert!(log.is_durable(), "no entry with batches of the log is being written");
+        assert!(!log.status.has(Work::Sort), "no sort writes truncated batches back");
+        assert!(!log.status.has(Work::Checkpoint), "no checkpoint brings truncated batches back");
+        let (generation, covered) =
+            (log.journal.streams.generation_after(log.generation), log.journal.streams.durable());
+        let removed = log.segments.range(kept + usize::from(tail.is_some())..).flat_map(Segment::paths);
+        // The deadline for the truncated fragments should be durable before they are void.
+        for segment in log.segments.range(kept..) {
+            let end = tail.as_ref().filter(|tail| tail.base == segment.base).map_or(0, |tail| tail.end);
+            for extent in segment.layout().extents().iter().filter(|extent| extent.positions.end > end) {
+                log.journal.released.add(extent);
+            }
+        }
+        TruncationJob {
+            journal: log.journal.clone(),
+            dir: log.dir.clone(),
+            key: log.key,
+            checkpoint: Checkpoint { generation, covered, ..checkpoint },
+            removed: removed.chain(log.obsolete_files.iter().cloned()).collect(),
+            tail,
+            kept,
+        }
+    }
+
     /// The log end offset afterwards. It can be lower than requested, because batches are kept whole.
     pub(crate) fn end_offset(&self) -> Offset {
         self.checkpoint.durable
@@ -328,6 +281,28 @@ impl TruncationJob {
         CheckpointJob::of(dir, self.key, &self.checkpoint).run(files).await?;
         self.journal.receipts.write(self.key, self.checkpoint.receipt()).await;
         Ok(())
+    }
+
+    /// Applies a completed truncation to the state in memory.
+    pub(crate) fn end(self, log: &mut PartitionLog, now_ms: i64) {
+        assert!(log.is_truncating(), "the exclusive access lasts until the memory matches the files");
+        let TruncationJob { checkpoint, tail, kept, .. } = self;
+        log.remove_segments(kept..log.segments.len());
+        log.segments.extend(tail);
+        if !log
+            .segments
+            .back()
+            .is_some_and(|last| last.layout().is_stored() && last.next == checkpoint.durable)
+        {
+            log.push_segment(checkpoint.durable, now_ms);
+        }
+        (log.generation, log.holds, log.obsolete_files) =
+            (checkpoint.generation, Holds::default(), Vec::new());
+        if checkpoint.segments.is_empty() {
+            log.epochs.borrow_mut().truncate_end(0);
+        }
+        log.log_start = checkpoint.log_start;
+        log.reset_end(checkpoint.durable);
     }
 }
 

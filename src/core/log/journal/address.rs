@@ -3,16 +3,16 @@
 use crate::codec::{put_varint, read_varint};
 use ringlog_wire::{DecodeError, Reader};
 
-/// The number of lanes of a shard. Lane 0 takes every log that has no other lane.
-pub const LANES: usize = 4;
+/// The number of streams of a shard. Stream 0 takes every log that has no other stream.
+pub const STREAMS: usize = 4;
 
-/// The files that one lane of one shard has written in one run of the broker.
+/// The files that one stream of one shard has written in one run of the broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainId {
     /// Counts the starts of brokers in this directory.
     pub run: u32,
     pub shard: u16,
-    pub lane: u8,
+    pub stream: u8,
 }
 
 /// A file of the journal. The files of a chain have consecutive numbers from 0 on.
@@ -42,13 +42,13 @@ impl ChainId {
     }
 
     pub(crate) fn encode(self, bytes: &mut Vec<u8>) {
-        [self.run, self.shard.into(), self.lane.into()]
+        [self.run, self.shard.into(), self.stream.into()]
             .into_iter()
             .for_each(|it| put_varint(bytes, it.into()));
     }
 
     pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(ChainId { run: read_varint(r)?, shard: read_varint(r)?, lane: read_varint(r)? })
+        Ok(ChainId { run: read_varint(r)?, shard: read_varint(r)?, stream: read_varint(r)? })
     }
 }
 

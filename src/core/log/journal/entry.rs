@@ -4,7 +4,7 @@
 //! |---|---|
 //! | header | magic number; CRC-32C of the rest of the header and the directory; where the entry belongs |
 //! | data | record batches in the order of their appends; a large batch may continue in the next entry |
-//! | directory | `Directory`: which bytes of the data belong to which segment, with a CRC-32C for each piece |
+//! | directory | `Directory`: which bytes of the data belong to which segment, with a CRC-32C for each fragment |
 //! | padding | zeros up to the next block |
 //!
 //! The index of a file has all of each entry that a restart needs: header, directory, and the head of each batch. It is
@@ -28,16 +28,16 @@ pub const ENTRY_HEADER_BYTES: usize = 56;
 /// Size of the largest entry.
 pub const ENTRY_BYTES_MAX: usize = CHUNK_BYTES_MAX;
 
-/// Size of the largest piece. A reader needs the whole piece to verify it.
-pub const PIECE_BYTES_MAX: usize = 256 << 10;
+/// Size of the largest fragment. A reader needs the whole fragment to verify it.
+pub const FRAGMENT_BYTES_MAX: usize = 256 << 10;
 
-/// The head of a batch has at most this many bytes. The first piece of a batch has at least the head.
+/// The head of a batch has at most this many bytes. The first fragment of a batch has at least the head.
 pub const HEAD_BYTES_MAX: usize = 255;
 
 /// The part of the header that its CRC doesn't cover: the magic number and the CRC itself.
 const UNCHECKED_BYTES: usize = 12;
 const PART_BYTES: usize = PARTITION_BYTES + 8 + 8 + 8 + 1 + 8 + 8;
-const PIECE_BYTES: usize = 2 + 1 + 4 + 4;
+const FRAGMENT_BYTES: usize = 2 + 1 + 4 + 4;
 /// A directory has three addresses and three counts.
 const DIRECTORY_BYTES_MIN: usize = 3 * 8 + 3 * 4;
 
@@ -66,7 +66,7 @@ pub struct Part {
 
 /// A batch in an entry's data, or a part of a large batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct Fragment {
     /// The index of the part that the bytes belong to.
     pub part: u16,
     pub begins_batch: bool,
@@ -80,8 +80,8 @@ pub struct Piece {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     pub parts: Vec<Part>,
-    /// The pieces, in the order in which they are in the data.
-    pub pieces: Vec<Piece>,
+    /// The fragments, in the order in which they are in the data.
+    pub fragments: Vec<Fragment>,
     /// The end of the previous entry of the chain, which may be in the previous file.
     pub follows: Address,
     /// The partitions of the previous entry, which have lost records if that entry is damaged.
@@ -93,22 +93,23 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The bytes by which another piece can make a directory grow.
-    pub const GROWTH_BYTES_MAX: usize = PART_BYTES + PIECE_BYTES;
+    /// The bytes by which another fragment can make a directory grow.
+    pub const GROWTH_BYTES_MAX: usize = PART_BYTES + FRAGMENT_BYTES;
 
     /// The size of the encoded directory.
     #[must_use]
     pub fn size(&self) -> usize {
         DIRECTORY_BYTES_MIN
             + self.parts.len() * PART_BYTES
-            + self.pieces.len() * PIECE_BYTES
+            + self.fragments.len() * FRAGMENT_BYTES
             + self.previous.len() * PARTITION_BYTES
     }
 
     /// Completes an entry whose data is in `entry` after the space for the header, and appends its record to `index`.
     /// Returns the size of the entry. `entry` must have room for the directory and the padding.
     pub fn seal(&self, header: EntryHeader, entry: &mut [u8], index: &mut Vec<u8>) -> usize {
-        let data_end = ENTRY_HEADER_BYTES + self.pieces.iter().map(|piece| piece.len as usize).sum::<usize>();
+        let data_end =
+            ENTRY_HEADER_BYTES + self.fragments.iter().map(|fragment| fragment.len as usize).sum::<usize>();
         let (start, Address { file, position }) = (index.len(), header.address);
         index.extend_from_slice(MAGIC);
         index.extend_from_slice(&[0; 4]);
@@ -116,7 +117,7 @@ impl Directory {
         index.extend_from_slice(&header.journal.to_be_bytes());
         index.extend_from_slice(&u64::from(file.number).to_be_bytes());
         index.extend_from_slice(&file.chain.shard.to_be_bytes());
-        index.extend_from_slice(&u16::from(file.chain.lane).to_be_bytes());
+        index.extend_from_slice(&u16::from(file.chain.stream).to_be_bytes());
         index.extend_from_slice(&position.to_be_bytes());
         header.durable.encode_in_chain(index);
         put_len(index, data_end - ENTRY_HEADER_BYTES);
@@ -140,12 +141,12 @@ impl Directory {
         size
     }
 
-    /// Each piece with its bytes. `data` must have all of them.
-    fn with_bytes<'a>(&'a self, mut data: &'a [u8]) -> impl Iterator<Item = (&'a Piece, &'a [u8])> {
-        self.pieces.iter().map(move |piece| {
+    /// Each fragment with its bytes. `data` must have all of them.
+    fn with_bytes<'a>(&'a self, mut data: &'a [u8]) -> impl Iterator<Item = (&'a Fragment, &'a [u8])> {
+        self.fragments.iter().map(move |fragment| {
             let bytes;
-            (bytes, data) = data.split_at(piece.len as usize);
-            (piece, bytes)
+            (bytes, data) = data.split_at(fragment.len as usize);
+            (fragment, bytes)
         })
     }
 
@@ -160,12 +161,12 @@ impl Directory {
             bytes.extend_from_slice(&position.to_be_bytes());
             bytes.extend_from_slice(&next.unwrap_or(-1).to_be_bytes());
         }
-        put_len(bytes, self.pieces.len());
-        for piece in &self.pieces {
-            bytes.extend_from_slice(&piece.part.to_be_bytes());
-            bytes.push(u8::from(piece.begins_batch) | u8::from(piece.ends_batch) << 1);
-            bytes.extend_from_slice(&piece.len.to_be_bytes());
-            bytes.extend_from_slice(&piece.crc.to_be_bytes());
+        put_len(bytes, self.fragments.len());
+        for fragment in &self.fragments {
+            bytes.extend_from_slice(&fragment.part.to_be_bytes());
+            bytes.push(u8::from(fragment.begins_batch) | u8::from(fragment.ends_batch) << 1);
+            bytes.extend_from_slice(&fragment.len.to_be_bytes());
+            bytes.extend_from_slice(&fragment.crc.to_be_bytes());
         }
         [self.follows, self.previous_follows, self.oldest]
             .into_iter()
@@ -187,12 +188,13 @@ impl Directory {
         }
         for _ in 0..r.u32()? {
             let (part, flags, len, crc) = (r.i16()?.cast_unsigned(), r.i8()?, r.u32()?, r.u32()?);
-            if usize::from(part) >= directory.parts.len() || !(1..=PIECE_BYTES_MAX).contains(&(len as usize))
+            if usize::from(part) >= directory.parts.len()
+                || !(1..=FRAGMENT_BYTES_MAX).contains(&(len as usize))
             {
                 return Err(DecodeError::Value);
             }
             let (begins_batch, ends_batch) = (flags & 1 != 0, flags & 2 != 0);
-            directory.pieces.push(Piece { part, begins_batch, ends_batch, len, crc });
+            directory.fragments.push(Fragment { part, begins_batch, ends_batch, len, crc });
         }
         for address in [&mut directory.follows, &mut directory.previous_follows, &mut directory.oldest] {
             *address = Address::decode_in_chain(r, chain)?;
@@ -212,10 +214,10 @@ pub struct BatchHead {
 }
 
 impl BatchHead {
-    /// The header at the start of a piece. A control batch is short, and its record is needed too.
-    pub(super) fn bytes_of(piece: &[u8]) -> &[u8] {
-        let is_control = BatchMeta::read(piece).is_some_and(|meta| meta.is_control());
-        &piece[..piece.len().min(if is_control { HEAD_BYTES_MAX } else { BATCH_HEADER_BYTES })]
+    /// The header at the start of a fragment. A control batch is short, and its record is needed too.
+    pub(super) fn bytes_of(fragment: &[u8]) -> &[u8] {
+        let is_control = BatchMeta::read(fragment).is_some_and(|meta| meta.is_control());
+        &fragment[..fragment.len().min(if is_control { HEAD_BYTES_MAX } else { BATCH_HEADER_BYTES })]
     }
 
     /// `None` if the bytes don't suffice, so that the batch has to be read.
@@ -240,7 +242,7 @@ impl Unchecked {
         let (crc, run, journal) = (r.u32().ok()?, r.u32().ok()?, read_u64(r).ok()?);
         let number = u32::try_from(r.i64().ok()?).ok()?;
         let chain =
-            ChainId { run, shard: r.i16().ok()?.cast_unsigned(), lane: r.i16().ok()?.try_into().ok()? };
+            ChainId { run, shard: r.i16().ok()?.cast_unsigned(), stream: r.i16().ok()?.try_into().ok()? };
         let address = chain.file(number).at(r.u32().ok()?);
         let header = EntryHeader { journal, address, durable: Address::decode_in_chain(r, chain).ok()? };
         let (data_len, directory_len) = (r.u32().ok()? as usize, r.u32().ok()? as usize);
@@ -258,7 +260,7 @@ impl Unchecked {
             crc32c::crc32c_append(crc32c::crc32c(&header[UNCHECKED_BYTES..ENTRY_HEADER_BYTES]), encoded);
         let chain = Some(self.header.address.chain()).filter(|_| crc == self.crc)?;
         let directory = Directory::decode(Bytes::copy_from_slice(encoded), chain).ok()?;
-        let len: usize = directory.pieces.iter().map(|piece| piece.len as usize).sum();
+        let len: usize = directory.fragments.iter().map(|fragment| fragment.len as usize).sum();
         let (heads, damaged) = Default::default();
         (len == self.data_len && directory.follows <= self.header.address).then_some(FoundEntry {
             header: self.header,
@@ -277,9 +279,9 @@ pub struct FoundEntry {
     /// The entry's size, a multiple of the block size.
     pub size: usize,
     pub directory: Directory,
-    /// For each piece, the head of the batch that it begins, if that is known.
+    /// For each fragment, the head of the batch that it begins, if that is known.
     pub heads: Vec<Option<BatchHead>>,
-    /// The indexes of the pieces that don't match their CRC: the write was interrupted, or the data is damaged.
+    /// The indexes of the fragments that don't match their CRC: the write was interrupted, or the data is damaged.
     pub damaged: Vec<usize>,
 }
 
@@ -295,17 +297,18 @@ impl FoundEntry {
     #[must_use]
     pub fn decode_directory(header: &[u8], directory: &[u8]) -> Option<Self> {
         let entry = Unchecked::read(header)?.check(header, directory)?;
-        Some(FoundEntry { heads: vec![None; entry.directory.pieces.len()], ..entry })
+        Some(FoundEntry { heads: vec![None; entry.directory.fragments.len()], ..entry })
     }
 
-    /// Decodes the entry at the start of `bytes`, and verifies its pieces.
+    /// Decodes the entry at the start of `bytes`, and verifies its fragments.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut entry = Self::decode_directory(bytes, bytes.get(Self::peek(bytes)?.1..)?)?;
-        for (index, (piece, bytes)) in entry.directory.with_bytes(&bytes[ENTRY_HEADER_BYTES..]).enumerate() {
-            if crc32c::crc32c(bytes) != piece.crc {
+        for (index, (fragment, bytes)) in entry.directory.with_bytes(&bytes[ENTRY_HEADER_BYTES..]).enumerate()
+        {
+            if crc32c::crc32c(bytes) != fragment.crc {
                 entry.damaged.push(index);
-            } else if piece.begins_batch {
+            } else if fragment.begins_batch {
                 entry.heads[index] = BatchHead::decode(BatchHead::bytes_of(bytes));
             }
         }
@@ -316,7 +319,8 @@ impl FoundEntry {
     fn take_record(bytes: &mut &[u8]) -> Option<Self> {
         let mut entry = Self::decode_directory(bytes, bytes.get(ENTRY_HEADER_BYTES..)?)?;
         *bytes = bytes.get(ENTRY_HEADER_BYTES + Unchecked::read(bytes)?.directory_len..)?;
-        for (_, head) in entry.directory.pieces.iter().zip(&mut entry.heads).filter(|it| it.0.begins_batch) {
+        for (_, head) in entry.directory.fragments.iter().zip(&mut entry.heads).filter(|it| it.0.begins_batch)
+        {
             let (len, rest) = bytes.split_first()?;
             let encoded;
             (encoded, *bytes) = rest.split_at_checked(usize::from(*len))?;

@@ -20,9 +20,9 @@ pub const MANIFEST_FILE_NAMES: [&str; 2] = ["manifest", "manifest.copy"];
 pub enum JournalName {
     /// `journal-SHARD` has the `JournalHead` in its first block, and the shard's `Erasures` in the second.
     Head(u16),
-    /// `journal-SHARD.RUN-LANE.NUMBER.data` has entries.
+    /// `journal-SHARD.RUN-STREAM.NUMBER.data` has entries.
     Data(FileId),
-    /// `journal-SHARD.RUN-LANE.NUMBER.index` spares a restart the reading of the entries.
+    /// `journal-SHARD.RUN-STREAM.NUMBER.index` spares a restart the reading of the entries.
     Index(FileId),
 }
 
@@ -33,9 +33,9 @@ impl JournalName {
         let fields: Vec<&str> = name.strip_prefix("journal-")?.split('.').collect();
         let shard = fields[0].parse().ok()?;
         let file = || {
-            let (run, lane) = fields[1].split_once('-')?;
+            let (run, stream) = fields[1].split_once('-')?;
             Some(
-                ChainId { run: run.parse().ok()?, shard, lane: lane.parse().ok()? }
+                ChainId { run: run.parse().ok()?, shard, stream: stream.parse().ok()? }
                     .file(fields[2].parse().ok()?),
             )
         };
@@ -51,12 +51,12 @@ impl JournalName {
 
 impl fmt::Display for JournalName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (FileId { chain: ChainId { run, shard, lane }, number }, kind) = match *self {
+        let (FileId { chain: ChainId { run, shard, stream }, number }, kind) = match *self {
             JournalName::Head(shard) => return write!(f, "journal-{shard}"),
             JournalName::Data(file) => (file, "data"),
             JournalName::Index(file) => (file, "index"),
         };
-        write!(f, "journal-{shard}.{run:06}-{lane}.{number:010}.{kind}")
+        write!(f, "journal-{shard}.{run:06}-{stream}.{number:010}.{kind}")
     }
 }
 

@@ -1,7 +1,7 @@
 //! The journal (`docs/internals/design/journal.md`). Every batch becomes durable in the journal, and may stay there for
 //! its whole life.
 //!
-//! A shard writes to a few lanes, which keep records of different lifetimes apart. In each run of the broker, each lane
+//! A shard writes to a few streams, which keep records of different lifetimes apart. In each run of the broker, each stream
 //! gets a new chain of files. A file is a sequence of entries, and an entry has the batches of one group commit.
 //!
 //! | module | duty |
@@ -22,12 +22,12 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-pub use address::{Address, ChainId, FileId, LANES};
+pub use address::{Address, ChainId, FileId, STREAMS};
 pub use entry::{
-    BatchHead, Directory, ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, EntryHeader, FileIndex, FoundEntry,
-    HEAD_BYTES_MAX, PIECE_BYTES_MAX, Part, Piece, index_chunk,
+    BatchHead, Directory, ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, EntryHeader, FRAGMENT_BYTES_MAX, FileIndex,
+    FoundEntry, Fragment, HEAD_BYTES_MAX, Part, index_chunk,
 };
 pub use files::{ChainHead, JournalHead, JournalName, MANIFEST_FILE_NAMES, Manifest};
-pub use journaled::{Generation, JournaledLog, JournaledPiece, JournaledSegment};
-pub use notes::PieceNotes;
+pub use journaled::{Generation, JournaledFragment, JournaledLog, JournaledSegment};
+pub use notes::FragmentNotes;
 pub use survey::{LostEntries, Survey};

@@ -1,8 +1,8 @@
-//! The format in which a search of the journal notes a log's pieces in a temporary file. No other process reads it.
+//! The format in which a search of the journal notes a log's fragments in a temporary file. No other process reads it.
 
-use super::{BatchHead, FileId, Generation, JournaledLog, JournaledPiece, Part};
+use super::{BatchHead, FileId, Generation, JournaledFragment, JournaledLog, Part};
 use crate::codec::{framed, put_signed, put_varint, read_signed, read_varint, unframed};
-use crate::layout::Extent;
+use crate::layout::Location;
 use crate::segment::SegmentHeader;
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
@@ -10,33 +10,38 @@ use ringlog_wire::DecodeError;
 
 const MAGIC: &[u8; 8] = b"RINGNTS\x01";
 
-/// Some pieces of one log.
+/// Some fragments of one log.
 #[derive(Debug, Default)]
-pub struct PieceNotes(Vec<u8>);
+pub struct FragmentNotes(Vec<u8>);
 
-impl PieceNotes {
+impl FragmentNotes {
     #[must_use]
     pub fn size(&self) -> usize {
         self.0.len()
     }
 
-    /// Adds a piece. Its bytes are needed if its head is known.
+    /// Adds a fragment. Its bytes are needed if its head is known.
     pub fn add(
         &mut self,
         Part { segment, generation, next, .. }: &Part,
-        piece: &JournaledPiece,
+        fragment: &JournaledFragment,
         bytes: &[u8],
     ) {
-        let (notes, Extent { address, len, crc }) = (&mut self.0, piece.extent);
-        let head = piece.head.map_or(&[][..], |_| BatchHead::bytes_of(bytes));
+        let (notes, Location { address, len, crc }) = (&mut self.0, fragment.location);
+        let head = fragment.head.map_or(&[][..], |_| BatchHead::bytes_of(bytes));
         for number in [segment.base_offset, segment.created_ms, next.unwrap_or(-1)] {
             put_signed(notes, number);
         }
-        notes.extend([segment.has_offset_gaps, piece.ends_batch, piece.is_damaged].map(u8::from));
+        notes.extend([segment.has_offset_gaps, fragment.ends_batch, fragment.is_damaged].map(u8::from));
         address.file.encode(notes);
-        for number in
-            [address.position.into(), len.into(), crc.into(), generation.0, piece.position, head.len() as u64]
-        {
+        for number in [
+            address.position.into(),
+            len.into(),
+            crc.into(),
+            generation.0,
+            fragment.position,
+            head.len() as u64,
+        ] {
             put_varint(notes, number);
         }
         notes.extend_from_slice(head);
@@ -47,7 +52,7 @@ impl PieceNotes {
         framed(MAGIC, &std::mem::take(&mut self.0))
     }
 
-    /// Adds the pieces in a result of `take` to their log, as far as their files exist.
+    /// Adds the fragments in a result of `take` to their log, as far as their files exist.
     ///
     /// # Errors
     /// The bytes are damaged.
@@ -63,12 +68,12 @@ impl PieceNotes {
             let segment = SegmentHeader { has_offset_gaps: r.bool()?, ..plain };
             let (ends_batch, is_damaged) = (r.bool()?, r.bool()?);
             let address = FileId::decode(r)?.at(read_varint(r)?);
-            let extent = Extent { address, len: read_varint(r)?, crc: read_varint(r)? };
+            let location = Location { address, len: read_varint(r)?, crc: read_varint(r)? };
             let (generation, position, len) = (Generation(read_varint(r)?), read_varint(r)?, read_varint(r)?);
             let head = BatchHead::decode(&r.take(len)?);
             if exists(address.file) {
-                let piece = JournaledPiece { position, extent, ends_batch, is_damaged, head };
-                log.add(&Part { segment, generation, position, next }, piece);
+                let fragment = JournaledFragment { position, location, ends_batch, is_damaged, head };
+                log.add(&Part { segment, generation, position, next }, fragment);
             }
         }
         Ok(())

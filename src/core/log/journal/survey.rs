@@ -1,4 +1,4 @@
-//! Examines the entries of a chain after a restart: which pieces each log has there, where the chain ends, and what is
+//! Examines the entries of a chain after a restart: which fragments each log has there, where the chain ends, and what is
 //! lost.
 //!
 //! Several entries are written at the same time, so a crash may leave valid entries after an incomplete entry. No entry
@@ -33,7 +33,7 @@ pub struct Survey<'a> {
     /// The address after the last entry that belongs to the chain.
     pub end: Address,
     pub lost: LostEntries,
-    /// The number of durable entries that have damaged pieces.
+    /// The number of durable entries that have damaged fragments.
     pub damaged: u64,
     /// Identifies the lost entries, so that a later start doesn't report them again; 0 if none is lost.
     pub fingerprint: u32,
@@ -42,7 +42,7 @@ pub struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// Begins a survey that adds the pieces to `logs`.
+    /// Begins a survey that adds the fragments to `logs`.
     pub fn new(
         head: ChainHead,
         has_ended: bool,

@@ -13,7 +13,7 @@ use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 
 const ID: u64 = 0xfeed;
 const BLOCK: u64 = BLOCK_BYTES as u64;
-const CHAIN: ChainId = ChainId { run: 3, shard: 2, lane: 1 };
+const CHAIN: ChainId = ChainId { run: 3, shard: 2, stream: 1 };
 
 fn key(index: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(index) }
@@ -43,7 +43,7 @@ fn entry(number: u32, durable: u32) -> FoundEntry {
             position,
             next: Some(i64::from(records) + 1),
         }],
-        pieces: vec![Piece { part: 0, begins_batch: true, ends_batch: true, len, crc }],
+        fragments: vec![Fragment { part: 0, begins_batch: true, ends_batch: true, len, crc }],
         follows: after(number),
         previous: vec![log(number + 1)],
         previous_follows: after(number.saturating_sub(1)),
@@ -135,11 +135,11 @@ fn check_format<T: PartialEq + std::fmt::Debug>(value: T, bytes: Vec<u8>, decode
 
 #[test]
 fn heads_and_manifests_round_trip_and_skip_unknown_fields_and_no_flipped_bit_passes() {
-    let chain = ChainId { run: u32::MAX, shard: u16::MAX, lane: 3 };
+    let chain = ChainId { run: u32::MAX, shard: u16::MAX, stream: 3 };
     let chains =
         vec![
             ChainHead { durable: chain.file(7).at(9), reported: u32::MAX, ..ChainHead::empty(chain, 256) };
-            LANES
+            STREAMS
         ];
     let head = JournalHead { journal: ID, run: u32::MAX, is_closed: true, chains: chains.clone() };
     assert!(head.encode().len() <= ringlog_base::limits::SECTOR_BYTES);
@@ -260,48 +260,48 @@ fn a_durable_entry_with_damaged_data_stays_in_the_chain() {
     survey.note_entry(torn(entry(0, 0)));
     survey.finish();
     assert_eq!((survey.end, survey.damaged, &survey.lost), (after(1), 1, &LostEntries::default()));
-    let piece = logs[&key(0)].segments(|_| true)[0].pieces[0];
-    assert!(piece.is_damaged && piece.extent.address == after(0).plus(ENTRY_HEADER_BYTES));
+    let fragment = logs[&key(0)].segments(|_| true)[0].fragments[0];
+    assert!(fragment.is_damaged && fragment.location.address == after(0).plus(ENTRY_HEADER_BYTES));
 }
 
-/// A log from pieces of 10 bytes: generation, run, base offset, the piece's index in its segment, and whether it ends a
+/// A log from fragments of 10 bytes: generation, run, base offset, the fragment's index in its segment, and whether it ends a
 /// batch. The CRC of each is its index in this list.
-fn journaled(pieces: &[(u64, u32, Offset, u64, bool)]) -> JournaledLog {
+fn journaled(fragments: &[(u64, u32, Offset, u64, bool)]) -> JournaledLog {
     let mut logs = SortedMap::new();
-    for (&(generation, run, base, index, ends_batch), crc) in pieces.iter().zip(0..) {
+    for (&(generation, run, base, index, ends_batch), crc) in fragments.iter().zip(0..) {
         let (mut entry, segment) = (entry(crc, 0), SegmentHeader::plain(key(0), base, 5));
         let (position, next) = (BLOCK + index * 10, ends_batch.then_some(base + index.cast_signed() + 1));
         entry.header.address.file.chain.run = run;
         entry.directory.parts = vec![Part { segment, generation: Generation(generation), position, next }];
-        entry.directory.pieces = vec![Piece { part: 0, begins_batch: true, ends_batch, len: 10, crc }];
+        entry.directory.fragments = vec![Fragment { part: 0, begins_batch: true, ends_batch, len: 10, crc }];
         JournaledLog::add_entry(&mut logs, &entry, |_, _| true);
     }
     logs.remove(&key(0)).unwrap()
 }
 
-/// The pieces, by their indexes in the list of `journaled`.
+/// The fragments, by their indexes in the list of `journaled`.
 fn kept(segments: Vec<JournaledSegment>) -> Vec<u32> {
-    segments.iter().flat_map(|it| &it.pieces).map(|piece| piece.extent.crc).collect()
+    segments.iter().flat_map(|it| &it.fragments).map(|fragment| fragment.location.crc).collect()
 }
 
 #[test]
 fn later_bytes_replace_the_end_of_a_log_and_lost_bytes_leave_a_hole() {
-    let all = |pieces: &[_]| kept(journaled(pieces).segments(|_| true));
+    let all = |fragments: &[_]| kept(journaled(fragments).segments(|_| true));
     let truncated =
         [(1, 1, 0, 0, true), (1, 1, 0, 1, true), (1, 1, 0, 2, true), (1, 1, 5, 0, true), (2, 1, 0, 1, true)];
     assert_eq!(all(&truncated), [0, 4]);
     assert_eq!(all(&[(1, 1, 0, 0, true), (1, 1, 0, 3, true)]), [0, 1]);
-    assert_eq!(all(&[(1, 1, 0, 1, true), (1, 1, 0, 0, true)]), [1, 0], "the log has changed its lane");
+    assert_eq!(all(&[(1, 1, 0, 1, true), (1, 1, 0, 0, true)]), [1, 0], "the log has changed its stream");
     let interrupted = [(1, 1, 0, 0, true), (1, 1, 0, 1, false), (1, 2, 5, 0, true), (1, 2, 9, 0, false)];
-    assert_eq!(all(&interrupted), [0, 2], "a batch without its last piece is left out");
+    assert_eq!(all(&interrupted), [0, 2], "a batch without its last fragment is left out");
 }
 
 #[test]
-fn only_later_pieces_of_its_generation_continue_a_checkpoint() {
+fn only_later_fragments_of_its_generation_continue_a_checkpoint() {
     let log = journaled(&[(1, 1, 0, 0, true), (1, 1, 0, 1, true), (1, 1, 5, 0, true), (2, 1, 0, 1, true)]);
     let since = |generation, local_start, last: Option<(Offset, u64)>| {
-        let segment = |(base_offset, pieces): (Offset, u64)| {
-            let (next_offset, end) = (base_offset + pieces.cast_signed(), BLOCK + pieces * 10);
+        let segment = |(base_offset, fragments): (Offset, u64)| {
+            let (next_offset, end) = (base_offset + fragments.cast_signed(), BLOCK + fragments * 10);
             let info = SegmentInfo { base_offset, next_offset, end, ..SegmentInfo::default() };
             StoredSegment { info, ..StoredSegment::default() }
         };

@@ -1,9 +1,9 @@
 //! Where the bytes of a segment are, and its index (`docs/internals/design/journal.md`).
 //!
-//! A segment is one range of bytes, and each byte has its position from its append on. The bytes in its spans are in the
+//! A segment is one range of bytes, and each byte has its position from its append on. The bytes in its extents are in the
 //! journal. All others are in the segment's file, at their positions.
 //!
-//! The index has an entry for each piece in the journal, and an entry at intervals for the rest. Its older part is in
+//! The index has an entry for each fragment in the journal, and an entry at intervals for the rest. Its older part is in
 //! the pages of a file, so the memory of a segment doesn't depend on its size.
 
 mod page;
@@ -33,27 +33,27 @@ const IDLE_INTERVAL_BYTES: u64 = 4 << 20;
 /// The boundary between two batches: the lowest offset that the next batch may have, and its position.
 pub type OffsetPosition = (Offset, u64);
 
-/// A piece in the journal.
+/// A fragment in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub struct Location {
     pub address: Address,
     pub len: u32,
     /// The CRC-32C of the bytes, which proves that they are this segment's.
     pub crc: u32,
 }
 
-impl Extent {
-    /// The extent of a piece that has these bytes.
+impl Location {
+    /// The location of a fragment that has these bytes.
     #[must_use]
     pub fn of(address: Address, bytes: &[u8]) -> Self {
-        Extent {
+        Location {
             address,
-            len: u32::try_from(bytes.len()).expect("a piece is small"),
+            len: u32::try_from(bytes.len()).expect("a fragment is small"),
             crc: crc32c::crc32c(bytes),
         }
     }
 
-    /// Whether these bytes are the piece's.
+    /// Whether these bytes are the fragment's.
     #[must_use]
     pub fn matches(self, bytes: &[u8]) -> bool {
         bytes.len() == self.len as usize && crc32c::crc32c(bytes) == self.crc
@@ -74,8 +74,8 @@ pub struct IndexEntry {
     /// The largest timestamp of the batches before the batch that begins here; `i64::MIN` if there is none.
     pub timestamp_before: i64,
     pub begins_batch: bool,
-    /// The piece that had the bytes from here on when they were written. It counts only within a span.
-    pub extent: Option<Extent>,
+    /// The fragment that had the bytes from here on when they were written. It counts only within an extent.
+    pub location: Option<Location>,
 }
 
 impl IndexEntry {
@@ -83,34 +83,34 @@ impl IndexEntry {
     #[must_use]
     pub fn start(base_offset: Offset) -> Self {
         let (offset, timestamp_before) = (base_offset, i64::MIN);
-        IndexEntry { position: START, offset, timestamp_before, begins_batch: true, extent: None }
+        IndexEntry { position: START, offset, timestamp_before, begins_batch: true, location: None }
     }
 
-    /// The position after the entry's extent.
+    /// The position after the entry's location.
     #[must_use]
     pub fn end(&self) -> u64 {
-        self.position + self.extent.map_or(0, |extent| u64::from(extent.len))
+        self.position + self.location.map_or(0, |location| u64::from(location.len))
     }
 }
 
-/// Consecutive bytes of a segment whose pieces are in one chain of the journal. The span needs every file that its
+/// Consecutive bytes of a segment whose fragments are in one chain of the journal. The extent needs every file that its
 /// addresses touch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct Extent {
     pub positions: Range<u64>,
-    /// All pieces lie between these addresses.
+    /// All fragments lie between these addresses.
     pub addresses: Range<Address>,
-    /// The number of pieces. It is an estimate once the span was divided.
-    pub pieces: u64,
+    /// The number of fragments. It is an estimate once the extent was divided.
+    pub fragments: u64,
 }
 
-impl Span {
+impl Extent {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.positions.end - self.positions.start
     }
 
-    /// The files that the span needs.
+    /// The files that the extent needs.
     #[must_use]
     pub fn files(&self) -> RangeInclusive<FileId> {
         let Range { start, end } = self.addresses;
@@ -123,27 +123,27 @@ impl Span {
         self.addresses.start < addresses.end && addresses.start < self.addresses.end
     }
 
-    /// A part of the span.
-    fn part(&self, positions: Range<u64>, addresses: Range<Address>) -> Span {
-        let share = u128::from(positions.end - positions.start) * u128::from(self.pieces);
-        let pieces = u64::try_from(share.div_ceil(self.bytes().max(1).into())).unwrap_or(self.pieces);
-        Span { positions, addresses, pieces }
+    /// A part of the extent.
+    fn part(&self, positions: Range<u64>, addresses: Range<Address>) -> Extent {
+        let share = u128::from(positions.end - positions.start) * u128::from(self.fragments);
+        let fragments = u64::try_from(share.div_ceil(self.bytes().max(1).into())).unwrap_or(self.fragments);
+        Extent { positions, addresses, fragments }
     }
 }
 
-/// A stretch of a span whose bytes were copied to the segment's file.
+/// A stretch of an extent whose bytes were copied to the segment's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sorted {
-    /// The positions, which are boundaries of pieces. They are empty if the span has no piece at the addresses.
+    /// The positions, which are boundaries of fragments. They are empty if the extent has no fragment at the addresses.
     pub positions: Range<u64>,
-    /// The span's earlier pieces end before these addresses, and its later pieces begin after them.
+    /// The extent's earlier fragments end before these addresses, and its later fragments begin after them.
     pub addresses: Range<Address>,
 }
 
 /// What a checkpoint has of a layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredLayout {
-    pub spans: Vec<Span>,
+    pub extents: Vec<Extent>,
     /// The number of pages in the index file, and the position at which the last page ends.
     pub pages: u32,
     pub paged_end: u64,
@@ -155,8 +155,8 @@ pub struct StoredLayout {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     base_offset: Offset,
-    spans: Vec<Span>,
-    /// The newest entries: all that no page has, and before them those whose pieces are still cached.
+    extents: Vec<Extent>,
+    /// The newest entries: all that no page has, and before them those whose fragments are still cached.
     entries: VecDeque<IndexEntry>,
     pages: u32,
     paged_end: u64,
@@ -181,12 +181,12 @@ impl Layout {
     /// A segment that ends at the position `end`, as a checkpoint describes it.
     #[must_use]
     pub fn restore(base_offset: Offset, end: u64, largest_timestamp: i64, stored: &StoredLayout) -> Self {
-        let StoredLayout { spans, pages, paged_end, entries } = stored.clone();
+        let StoredLayout { extents, pages, paged_end, entries } = stored.clone();
         let (is_stored, entries) = (end == START || pages > 0 || !entries.is_empty(), entries.into());
         let thinned_end = 0;
         Layout {
             base_offset,
-            spans,
+            extents,
             entries,
             pages,
             paged_end,
@@ -210,8 +210,8 @@ impl Layout {
     }
 
     #[must_use]
-    pub fn spans(&self) -> &[Span] {
-        &self.spans
+    pub fn extents(&self) -> &[Extent] {
+        &self.extents
     }
 
     #[must_use]
@@ -228,14 +228,15 @@ impl Layout {
     /// Whether any byte is only in the segment's file.
     #[must_use]
     pub fn needs_file(&self) -> bool {
-        self.spans.iter().map(Span::bytes).sum::<u64>() < self.end - START
+        self.extents.iter().map(Extent::bytes).sum::<u64>() < self.end - START
     }
 
-    /// The span that has the byte at a position.
+    /// The extent that has the byte at a position.
     #[must_use]
-    pub fn span_at(&self, position: u64) -> Option<&Span> {
-        let span = self.spans.get(self.spans.partition_point(|span| span.positions.end <= position));
-        span.filter(|span| span.positions.start <= position)
+    pub fn extent_at(&self, position: u64) -> Option<&Extent> {
+        let extent =
+            self.extents.get(self.extents.partition_point(|extent| extent.positions.end <= position));
+        extent.filter(|extent| extent.positions.start <= position)
     }
 
     /// The entries in memory, from the last entry at or before a position on.
@@ -256,34 +257,40 @@ impl Layout {
         found.copied().or((self.pages == 0).then(|| IndexEntry::start(self.base_offset)))
     }
 
-    /// Appends a piece. If it begins a batch, `note_batch` must follow before the next piece.
-    pub fn push(&mut self, extent: Extent) {
-        self.push_beyond(extent, |_| true);
+    /// Appends a fragment. If it begins a batch, `note_batch` must follow before the next fragment.
+    pub fn push(&mut self, location: Location) {
+        self.push_beyond(location, |_| true);
     }
 
-    /// Appends a piece, and begins a new span unless `may_span` accepts the files from the last piece to this one. They
-    /// must all exist, because a restart takes a missing file within a span for damage.
-    pub fn push_beyond(&mut self, extent: Extent, may_span: impl FnOnce(RangeInclusive<FileId>) -> bool) {
-        assert!(self.is_stored, "only a stored index can keep extents");
+    /// Appends a fragment, and begins a new extent unless `may_span` accepts the files from the last fragment to this one. They
+    /// must all exist, because a restart takes a missing file within an extent for damage.
+    pub fn push_beyond(&mut self, location: Location, may_span: impl FnOnce(RangeInclusive<FileId>) -> bool) {
+        assert!(self.is_stored, "only a stored index can keep locations");
         let (position, before) = (self.end, self.entries.back().copied());
-        self.end += u64::from(extent.len);
-        let continues = |last: &&mut Span| {
+        self.end += u64::from(location.len);
+        let continues = |last: &&mut Extent| {
             last.positions.end == position
-                && last.addresses.end.chain() == extent.address.chain()
-                && last.addresses.end <= extent.address
-                && may_span(*last.files().end()..=extent.address.file)
+                && last.addresses.end.chain() == location.address.chain()
+                && last.addresses.end <= location.address
+                && may_span(*last.files().end()..=location.address.file)
         };
-        match self.spans.last_mut().filter(continues) {
+        match self.extents.last_mut().filter(continues) {
             Some(it) => {
-                (it.positions.end, it.addresses.end, it.pieces) = (self.end, extent.end(), it.pieces + 1)
+                (it.positions.end, it.addresses.end, it.fragments) =
+                    (self.end, location.end(), it.fragments + 1)
             }
             None => {
-                let (positions, addresses) = (position..self.end, extent.address..extent.end());
-                self.spans.push(Span { positions, addresses, pieces: 1 });
+                let (positions, addresses) = (position..self.end, location.address..location.end());
+                self.extents.push(Extent { positions, addresses, fragments: 1 });
             }
         }
         let before = before.unwrap_or(IndexEntry::start(self.base_offset));
-        self.entries.push_back(IndexEntry { position, begins_batch: false, extent: Some(extent), ..before });
+        self.entries.push_back(IndexEntry {
+            position,
+            begins_batch: false,
+            location: Some(location),
+            ..before
+        });
     }
 
     /// Lets the segment go on up to a position, with bytes that only its file may have.
@@ -294,13 +301,14 @@ impl Layout {
     /// Indexes a batch that was appended or recovered. Batches must come in order.
     pub fn note_batch(&mut self, meta: &BatchMeta, position: u64) {
         let (offset, timestamp_before) = (meta.base_offset, self.largest_timestamp);
-        let entry = IndexEntry { position, offset, timestamp_before, begins_batch: true, extent: None };
+        let entry = IndexEntry { position, offset, timestamp_before, begins_batch: true, location: None };
         let first = self.count_entries(|it| it.position < position);
-        for piece in
+        for fragment in
             self.entries.range_mut(first..).take_while(|it| it.position < position + meta.bytes as u64)
         {
-            let (position, begins_batch, extent) = (piece.position, piece.position == position, piece.extent);
-            *piece = IndexEntry { position, begins_batch, extent, ..entry };
+            let (position, begins_batch, location) =
+                (fragment.position, fragment.position == position, fragment.location);
+            *fragment = IndexEntry { position, begins_batch, location, ..entry };
         }
         self.insert_if_due(entry);
         if meta.count > 0 {
@@ -332,33 +340,33 @@ impl Layout {
         }
     }
 
-    /// Records that a stretch of a span is durable in the segment's file. Returns that stretch, or `None` if the
+    /// Records that a stretch of an extent is durable in the segment's file. Returns that stretch, or `None` if the
     /// segment has changed.
-    pub fn note_sorted(&mut self, Sorted { positions, mut addresses }: Sorted) -> Option<Span> {
-        let has_it = |it: &Span| {
+    pub fn note_sorted(&mut self, Sorted { positions, mut addresses }: Sorted) -> Option<Extent> {
+        let has_it = |it: &Extent| {
             it.positions.start <= positions.start
                 && positions.end <= it.positions.end
                 && it.overlaps(&addresses)
         };
-        let index = self.spans.iter().position(has_it)?;
-        let span = self.spans[index].clone();
-        // The span may have grown while it was being sorted.
+        let index = self.extents.iter().position(has_it)?;
+        let extent = self.extents[index].clone();
+        // The extent may have grown while it was being sorted.
         let next = self.entries_from(positions.end).next().filter(|next| next.position == positions.end);
-        addresses.end = next.and_then(|next| next.extent).map_or(addresses.end, |next| next.address);
-        let (whole, all) = (&span.positions, &span.addresses);
+        addresses.end = next.and_then(|next| next.location).map_or(addresses.end, |next| next.address);
+        let (whole, all) = (&extent.positions, &extent.addresses);
         let from = if positions.start == whole.start { all.start } else { addresses.start.max(all.start) };
         let to = if positions.end == whole.end { all.end } else { addresses.end.clamp(from, all.end) };
         let rest = [
-            span.part(whole.start..positions.start, all.start..from),
-            span.part(positions.end..whole.end, to..all.end),
+            extent.part(whole.start..positions.start, all.start..from),
+            extent.part(positions.end..whole.end, to..all.end),
         ];
-        self.spans.splice(index..=index, rest.into_iter().filter(|span| span.bytes() > 0));
-        Some(span.part(positions, from..to))
+        self.extents.splice(index..=index, rest.into_iter().filter(|extent| extent.bytes() > 0));
+        Some(extent.part(positions, from..to))
     }
 
-    /// Ends the segment at a batch boundary, and returns the spans that it had beyond. `page` is the last page that
+    /// Ends the segment at a batch boundary, and returns the extents that it had beyond. `page` is the last page that
     /// begins before `end`, with its number. It is needed if the pages reach beyond `end`.
-    pub fn truncate(&mut self, end: u64, page: Option<(u32, Page)>) -> Vec<Span> {
+    pub fn truncate(&mut self, end: u64, page: Option<(u32, Page)>) -> Vec<Extent> {
         if end < self.paged_end {
             assert!(page.is_some() || end <= START, "the entries before the new end are known");
             let (pages, entries) = page.map_or((0, Vec::new()), |(number, page)| (number, page.entries));
@@ -366,21 +374,22 @@ impl Layout {
             (self.pages, self.paged_end, self.entries) = (pages, paged_end, entries.into());
         }
         self.entries.truncate(self.entries.partition_point(|entry| entry.position < end));
-        let mut removed = self.spans.split_off(self.spans.partition_point(|span| span.positions.start < end));
-        if let Some(span) = self.spans.pop_if(|last| last.positions.end > end) {
-            let last = self.entries.back().and_then(|last| last.extent).map(Extent::end);
-            let within = last.filter(|last| (span.addresses.start..=span.addresses.end).contains(last));
-            let (whole, all) = (&span.positions, &span.addresses);
-            self.spans.push(span.part(whole.start..end, all.start..within.unwrap_or(all.end)));
-            removed.insert(0, span.part(end..whole.end, within.unwrap_or(all.start)..all.end));
+        let mut removed =
+            self.extents.split_off(self.extents.partition_point(|extent| extent.positions.start < end));
+        if let Some(extent) = self.extents.pop_if(|last| last.positions.end > end) {
+            let last = self.entries.back().and_then(|last| last.location).map(Location::end);
+            let within = last.filter(|last| (extent.addresses.start..=extent.addresses.end).contains(last));
+            let (whole, all) = (&extent.positions, &extent.addresses);
+            self.extents.push(extent.part(whole.start..end, all.start..within.unwrap_or(all.end)));
+            removed.insert(0, extent.part(end..whole.end, within.unwrap_or(all.start)..all.end));
         }
         (self.end, self.thinned_end) = (self.end.min(end), self.thinned_end.min(end));
         removed
     }
 
-    /// Whether an entry is needed although its piece isn't cached. `before` is the last entry that is kept.
+    /// Whether an entry is needed although its fragment isn't cached. `before` is the last entry that is kept.
     fn keeps(&self, entry: &IndexEntry, before: Option<u64>) -> bool {
-        self.span_at(entry.position).is_some()
+        self.extent_at(entry.position).is_some()
             || before.is_none_or(|before| entry.begins_batch && entry.position >= before + INTERVAL_BYTES)
     }
 
@@ -391,19 +400,19 @@ impl Layout {
         let unpaged = self.entries.range(self.entries.partition_point(|it| it.position < self.paged_end)..);
         for entry in unpaged.take_while(|entry| entry.position < end && self.is_stored) {
             if self.keeps(entry, entries.last().map(|last| last.position)) {
-                let extent = entry.extent.filter(|_| self.span_at(entry.position).is_some());
-                entries.push(IndexEntry { extent, ..*entry });
+                let location = entry.location.filter(|_| self.extent_at(entry.position).is_some());
+                entries.push(IndexEntry { location, ..*entry });
             }
         }
-        let mut spans: Vec<Span> =
-            self.spans.iter().filter(|span| span.positions.start < end).cloned().collect();
-        if let Some(span) = spans.pop_if(|last| last.positions.end > end) {
-            // The later pieces may never become durable, and their files may never exist.
+        let mut extents: Vec<Extent> =
+            self.extents.iter().filter(|extent| extent.positions.start < end).cloned().collect();
+        if let Some(extent) = extents.pop_if(|last| last.positions.end > end) {
+            // The later fragments may never become durable, and their files may never exist.
             let last = self.entries_from(end - 1).next().filter(|last| last.end() == end);
-            let upto = last.and_then(|last| last.extent).map_or(span.addresses.end, Extent::end);
-            spans.push(span.part(span.positions.start..end, span.addresses.start..upto));
+            let upto = last.and_then(|last| last.location).map_or(extent.addresses.end, Location::end);
+            extents.push(extent.part(extent.positions.start..end, extent.addresses.start..upto));
         }
-        StoredLayout { spans, pages: self.pages, paged_end: self.paged_end, entries }
+        StoredLayout { extents, pages: self.pages, paged_end: self.paged_end, entries }
     }
 
     /// Records that a durable checkpoint counts this many pages, which end at a position.
@@ -412,10 +421,11 @@ impl Layout {
         (self.pages, self.paged_end) = (pages, paged_end);
     }
 
-    /// Drops the entries that are only kept for readers of the cache, as far as `is_cached` denies their pieces. If
+    /// Drops the entries that are only kept for readers of the cache, as far as `is_cached` denies their fragments. If
     /// the segment may grow, the last entry of its pages stays, because the next checkpoint may end there.
     pub fn forget(&mut self, may_grow: bool, is_cached: impl Fn(Address) -> bool) {
-        let is_wanted = |entry: &IndexEntry| entry.extent.is_some_and(|extent| is_cached(extent.address));
+        let is_wanted =
+            |entry: &IndexEntry| entry.location.is_some_and(|location| is_cached(location.address));
         while self.entries.get(usize::from(may_grow)).is_some_and(|it| it.position < self.paged_end)
             && self.entries.pop_front_if(|first| !is_wanted(first)).is_some()
         {}
@@ -423,11 +433,11 @@ impl Layout {
         let (mut kept, mut next) = (first, first);
         while let Some(&entry) = self.entries.get(next).filter(|_| self.is_stored)
             && !is_wanted(&entry)
-            && self.span_at(entry.position).is_none()
+            && self.extent_at(entry.position).is_none()
         {
             let before = kept.checked_sub(1).map(|last| self.entries[last].position);
             if self.keeps(&entry, before.filter(|before| *before >= self.paged_end)) {
-                self.entries[kept] = IndexEntry { extent: None, ..entry };
+                self.entries[kept] = IndexEntry { location: None, ..entry };
                 kept += 1;
             }
             (next, self.thinned_end) = (next + 1, entry.position + 1);
@@ -442,7 +452,7 @@ impl Layout {
     /// index of a segment that it replaces.
     pub fn stop_storing(&mut self) {
         assert!(
-            self.spans.is_empty() && self.pages == 0,
+            self.extents.is_empty() && self.pages == 0,
             "the file has all bytes, and the memory all entries"
         );
         self.is_stored = false;

@@ -4,10 +4,10 @@
 //! A page names its partition, its segment and its own number, and has about 250 entries. Each entry is encoded as the
 //! difference from the previous entry.
 
-use super::{Extent, IndexEntry};
+use super::{IndexEntry, Location};
 use crate::codec::{self, FRAME_BYTES, PARTITION_BYTES, framed, put_partition, put_signed, put_varint};
 use crate::codec::{read_signed, read_u64, read_varint, unframed};
-use crate::journal::{Address, FileId, PIECE_BYTES_MAX};
+use crate::journal::{Address, FRAGMENT_BYTES_MAX, FileId};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition};
@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = FRAME_BYTES + PARTITION_BYTES + 8 + 4 + 8;
 const ENTRY_BYTES_MAX: usize = 80;
 
 const BEGINS_BATCH: u8 = 1;
-const HAS_EXTENT: u8 = 2;
+const HAS_LOCATION: u8 = 2;
 const NAMES_FILE: u8 = 4;
 
 /// Says whose a page is.
@@ -87,7 +87,7 @@ pub(crate) fn encode_entries(entries: &[IndexEntry], bytes: &mut Vec<u8>) {
     entries.iter().for_each(|entry| state.encode(entry, bytes));
 }
 
-/// Decodes entries up to the end of `r`. Their positions must increase, and their extents must not overlap.
+/// Decodes entries up to the end of `r`. Their positions must increase, and their locations must not overlap.
 pub(crate) fn decode_entries(r: &mut Reader) -> Result<Vec<IndexEntry>, DecodeError> {
     let (mut state, mut entries) = (Previous::default(), Vec::<IndexEntry>::new());
     while r.remaining() > 0 {
@@ -100,7 +100,7 @@ pub(crate) fn decode_entries(r: &mut Reader) -> Result<Vec<IndexEntry>, DecodeEr
     Ok(entries)
 }
 
-/// The values of the previous entry, and the address after its extent.
+/// The values of the previous entry, and the address after its location.
 #[derive(Default)]
 struct Previous {
     position: u64,
@@ -111,18 +111,18 @@ struct Previous {
 
 impl Previous {
     fn encode(&mut self, entry: &IndexEntry, bytes: &mut Vec<u8>) {
-        let before = |it: Extent| self.address.filter(|at| at.file == it.address.file && *at <= it.address);
-        let (has_extent, before) = (entry.extent.is_some(), entry.extent.and_then(before));
+        let before = |it: Location| self.address.filter(|at| at.file == it.address.file && *at <= it.address);
+        let (has_location, before) = (entry.location.is_some(), entry.location.and_then(before));
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         bytes.push(
             flag(entry.begins_batch, BEGINS_BATCH)
-                | flag(has_extent, HAS_EXTENT)
-                | flag(has_extent && before.is_none(), NAMES_FILE),
+                | flag(has_location, HAS_LOCATION)
+                | flag(has_location && before.is_none(), NAMES_FILE),
         );
         put_varint(bytes, entry.position - self.position);
         put_signed(bytes, entry.offset.wrapping_sub(self.offset));
         put_signed(bytes, entry.timestamp_before.wrapping_sub(self.timestamp));
-        if let Some(Extent { address, len, crc }) = entry.extent {
+        if let Some(Location { address, len, crc }) = entry.location {
             if before.is_none() {
                 address.file.encode(bytes);
             }
@@ -140,18 +140,18 @@ impl Previous {
             offset: self.offset.wrapping_add(read_signed(r)?),
             timestamp_before: self.timestamp.wrapping_add(read_signed(r)?),
             begins_batch: flags & BEGINS_BATCH != 0,
-            extent: None,
+            location: None,
         };
-        if flags & HAS_EXTENT != 0 {
+        if flags & HAS_LOCATION != 0 {
             let before = match flags & NAMES_FILE {
                 0 => self.address.ok_or(DecodeError::Value)?,
                 _ => FileId::decode(r)?.at(0),
             };
             let (address, len, crc) = (before.plus(read_varint(r)?), read_varint::<u32>(r)?, r.u32()?);
-            if !(1..=PIECE_BYTES_MAX).contains(&(len as usize)) {
+            if !(1..=FRAGMENT_BYTES_MAX).contains(&(len as usize)) {
                 return Err(DecodeError::Length);
             }
-            entry.extent = Some(Extent { address, len, crc });
+            entry.location = Some(Location { address, len, crc });
         }
         self.advance(&entry);
         Ok(entry)
@@ -159,7 +159,7 @@ impl Previous {
 
     fn advance(&mut self, entry: &IndexEntry) {
         (self.position, self.offset, self.timestamp) = (entry.position, entry.offset, entry.timestamp_before);
-        self.address = entry.extent.map(Extent::end).or(self.address);
+        self.address = entry.location.map(Location::end).or(self.address);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Rebuilds the pages of a lost index, from the journal's entries and from the batch headers in the segment's file.
 
-use super::{INTERVAL_BYTES, IndexEntry, Layout, PAGE_BYTES, Page, PageId, START, Span};
-use crate::journal::{FileId, JournaledPiece};
+use super::{Extent, INTERVAL_BYTES, IndexEntry, Layout, PAGE_BYTES, Page, PageId, START};
+use crate::journal::{FileId, JournaledFragment};
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_wire::batch::BatchMeta;
@@ -15,8 +15,8 @@ const ENTRIES_KEPT_MAX: usize = 1024;
 pub enum Needed {
     /// The header of the batch at a position of the segment's file.
     Header(u64),
-    /// The segment's pieces in a file of the journal.
-    Pieces(FileId),
+    /// The segment's fragments in a file of the journal.
+    Fragments(FileId),
     Nothing,
     /// The batches are damaged, or lie among truncated batches. The segment has to be written anew.
     Repair,
@@ -29,8 +29,8 @@ pub struct IndexRebuild {
     id: PageId,
     /// The number of the lost pages, and the position at which they ended.
     lost: (u32, u64),
-    /// What is left of the spans.
-    spans: VecDeque<Span>,
+    /// What is left of the extents.
+    extents: VecDeque<Extent>,
     entries: Vec<IndexEntry>,
     /// The entry for the last batch, and the offset and the position after that batch.
     batch: IndexEntry,
@@ -46,7 +46,12 @@ impl IndexRebuild {
         IndexRebuild {
             id: first,
             lost: (layout.pages, layout.paged_end),
-            spans: layout.spans.iter().filter(|it| it.positions.start < layout.paged_end).cloned().collect(),
+            extents: layout
+                .extents
+                .iter()
+                .filter(|it| it.positions.start < layout.paged_end)
+                .cloned()
+                .collect(),
             entries: Vec::new(),
             batch: IndexEntry::start(first.base_offset),
             next: (first.base_offset, START),
@@ -58,11 +63,11 @@ impl IndexRebuild {
     #[must_use]
     pub fn needed(&self) -> Needed {
         let ((pages, end), position) = (self.lost, self.next.1);
-        match self.spans.front() {
+        match self.extents.front() {
             // After a crash the old checkpoint may count the pages. It notices missing pages, but not additional ones.
             _ if self.has_failed || position > end || self.id.number > pages => Needed::Repair,
-            Some(span) if span.positions.start.min(end) <= position => {
-                Needed::Pieces(span.addresses.start.file)
+            Some(extent) if extent.positions.start.min(end) <= position => {
+                Needed::Fragments(extent.addresses.start.file)
             }
             None if position == end => Needed::Nothing,
             _ => Needed::Header(position),
@@ -93,47 +98,48 @@ impl IndexRebuild {
         }
     }
 
-    /// Ends the spans that lie before a piece in its file. Headers may be needed before `note_piece`.
-    pub fn move_to(&mut self, piece: &JournaledPiece) {
-        let at = piece.extent.address;
-        if self.needed() == Needed::Pieces(at.file) && self.spans[0].addresses.end <= at {
-            self.end_span();
+    /// Ends the extents that lie before a fragment in its file. Headers may be needed before `note_fragment`.
+    pub fn move_to(&mut self, fragment: &JournaledFragment) {
+        let at = fragment.location.address;
+        if self.needed() == Needed::Fragments(at.file) && self.extents[0].addresses.end <= at {
+            self.end_extent();
         }
     }
 
-    /// Takes the segment's next piece in a file of the journal.
-    pub fn note_piece(&mut self, piece: &JournaledPiece) {
-        let (position, extent) = (piece.position, piece.extent);
-        if self.needed() != Needed::Pieces(extent.address.file) {
+    /// Takes the segment's next fragment in a file of the journal.
+    pub fn note_fragment(&mut self, fragment: &JournaledFragment) {
+        let (position, location) = (fragment.position, fragment.location);
+        if self.needed() != Needed::Fragments(location.address.file) {
             return;
         }
-        let span = &mut self.spans[0];
-        if !span.addresses.contains(&extent.address) || position >= span.positions.end.min(self.lost.1) {
+        let extent = &mut self.extents[0];
+        if !extent.addresses.contains(&location.address) || position >= extent.positions.end.min(self.lost.1)
+        {
             return;
         }
-        self.has_failed = piece.is_damaged || position != span.positions.start;
-        (span.positions.start, span.addresses.start) = (piece.end(), extent.end());
+        self.has_failed = fragment.is_damaged || position != extent.positions.start;
+        (extent.positions.start, extent.addresses.start) = (fragment.end(), location.end());
         let begins_batch = position == self.next.1;
         if begins_batch {
-            self.begin_batch(piece.head.map(|head| head.meta));
+            self.begin_batch(fragment.head.map(|head| head.meta));
         }
-        self.has_failed |= piece.end() > self.next.1;
-        self.entries.push(IndexEntry { position, begins_batch, extent: Some(extent), ..self.batch });
+        self.has_failed |= fragment.end() > self.next.1;
+        self.entries.push(IndexEntry { position, begins_batch, location: Some(location), ..self.batch });
     }
 
-    /// Records that all pieces of a file were passed.
+    /// Records that all fragments of a file were passed.
     pub fn end_file(&mut self, id: FileId) {
-        if self.needed() != Needed::Pieces(id) {
+        if self.needed() != Needed::Fragments(id) {
             return;
         }
-        match &mut self.spans[0] {
-            span if *span.files().end() > id => span.addresses.start = id.next().at(0),
-            _ => self.end_span(),
+        match &mut self.extents[0] {
+            extent if *extent.files().end() > id => extent.addresses.start = id.next().at(0),
+            _ => self.end_extent(),
         }
     }
 
-    fn end_span(&mut self) {
-        let left = self.spans.pop_front().expect("pieces were needed").positions;
+    fn end_extent(&mut self) {
+        let left = self.extents.pop_front().expect("fragments were needed").positions;
         self.has_failed |= left.start < left.end.min(self.lost.1);
     }
 
@@ -170,7 +176,7 @@ impl IndexRebuild {
 mod tests {
     use super::*;
     use crate::journal::BatchHead;
-    use crate::layout::{Extent, Sorted};
+    use crate::layout::{Location, Sorted};
     use ringlog_base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
     use ringlog_wire::batch::{BatchBuilder, Codec};
 
@@ -180,9 +186,9 @@ mod tests {
         number: 0,
     };
 
-    /// A segment in two files, with two pieces for each batch. The sorted stretch begins and ends within batches.
-    fn segment() -> (Layout, Vec<JournaledPiece>, Vec<u8>) {
-        let (mut layout, mut pieces) = (Layout::new(0), Vec::new());
+    /// A segment in two files, with two fragments for each batch. The sorted stretch begins and ends within batches.
+    fn segment() -> (Layout, Vec<JournaledFragment>, Vec<u8>) {
+        let (mut layout, mut fragments) = (Layout::new(0), Vec::new());
         for nth in 0..2_000_u32 {
             let time = i64::from(nth + nth * 7 % 13);
             let batch = BatchBuilder::new(Codec::None, time)
@@ -191,36 +197,36 @@ mod tests {
             let meta = BatchMeta::read(&batch).unwrap();
             for (ends_batch, bytes) in [(false, &batch[..255]), (true, &batch[255..])] {
                 let file = FileId { number: nth / 1_000, ..FileId::default() };
-                let (position, extent) =
-                    (layout.end(), Extent::of(file.at(nth * 1_000 + u32::from(ends_batch) * 500), bytes));
+                let (position, location) =
+                    (layout.end(), Location::of(file.at(nth * 1_000 + u32::from(ends_batch) * 500), bytes));
                 let head = (!ends_batch).then_some(BatchHead { meta, marker: None });
-                layout.push(extent);
+                layout.push(location);
                 head.inspect(|_| layout.note_batch(&meta, position));
-                pieces.push(JournaledPiece { position, extent, ends_batch, is_damaged: false, head });
+                fragments.push(JournaledFragment { position, location, ends_batch, is_damaged: false, head });
             }
         }
-        let (from, to, end) = (pieces[301], pieces[1_501], layout.end());
+        let (from, to, end) = (fragments[301], fragments[1_501], layout.end());
         layout.note_sorted(Sorted {
             positions: from.position..to.position,
-            addresses: from.extent.address..to.extent.address,
+            addresses: from.location.address..to.location.address,
         });
         let mut stored = layout.stored(end);
         let pages = stored.page_out(ID, end, 0);
         layout.note_paged(stored.pages, end);
-        (layout, pieces, pages)
+        (layout, fragments, pages)
     }
 
-    fn rebuilt(layout: &Layout, pieces: &[JournaledPiece]) -> Option<Vec<u8>> {
+    fn rebuilt(layout: &Layout, fragments: &[JournaledFragment]) -> Option<Vec<u8>> {
         let (mut rebuild, mut pages) = (IndexRebuild::new(ID, layout), Vec::new());
-        while let Needed::Pieces(file) = rebuild.needed() {
-            for piece in pieces.iter().filter(|it| it.extent.address.file == file) {
-                rebuild.move_to(piece);
+        while let Needed::Fragments(file) = rebuild.needed() {
+            for fragment in fragments.iter().filter(|it| it.location.address.file == file) {
+                rebuild.move_to(fragment);
                 while let Needed::Header(position) = rebuild.needed() {
                     rebuild.note_header(
-                        pieces.iter().find(|it| it.position == position)?.head.map(|it| it.meta),
+                        fragments.iter().find(|it| it.position == position)?.head.map(|it| it.meta),
                     );
                 }
-                rebuild.note_piece(piece);
+                rebuild.note_fragment(fragment);
                 pages.extend(rebuild.take_pages().unwrap_or_default().1);
                 assert!(rebuild.entries.len() < ENTRIES_KEPT_MAX);
             }
@@ -232,24 +238,24 @@ mod tests {
 
     #[test]
     fn the_new_pages_equal_the_lost_pages() {
-        let (layout, pieces, pages) = segment();
-        assert!(rebuilt(&layout, &pieces) == Some(pages));
+        let (layout, fragments, pages) = segment();
+        assert!(rebuilt(&layout, &fragments) == Some(pages));
     }
 
     #[test]
-    fn a_piece_that_is_missing_damaged_or_there_twice_leaves_the_segment_to_a_repair() {
-        let (layout, pieces, _) = segment();
-        let harms: [fn(&mut Vec<JournaledPiece>); 4] = [
+    fn a_fragment_that_is_missing_damaged_or_there_twice_leaves_the_segment_to_a_repair() {
+        let (layout, fragments, _) = segment();
+        let harms: [fn(&mut Vec<JournaledFragment>); 4] = [
             |all| drop(all.drain(10..12)),
             |all| all.truncate(3_998),
             |all| all[3_001].is_damaged = true,
             |all| all[3_002].position = all[3_000].position,
         ];
         for harm in harms {
-            let mut harmed = pieces.clone();
+            let mut harmed = fragments.clone();
             harm(&mut harmed);
             assert!(rebuilt(&layout, &harmed).is_none());
         }
-        assert!(rebuilt(&Layout { pages: layout.pages - 1, ..layout }, &pieces).is_none());
+        assert!(rebuilt(&Layout { pages: layout.pages - 1, ..layout }, &fragments).is_none());
     }
 }

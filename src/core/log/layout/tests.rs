@@ -1,4 +1,4 @@
-//! Compares a layout with a plain list of its pieces, and tests the pages of its index.
+//! Compares a layout with a plain list of its fragments, and tests the pages of its index.
 
 use super::*;
 use crate::checkpoint::{Checkpoint, SegmentInfo, StoredSegment};
@@ -17,49 +17,49 @@ const ID: PageId = PageId { partition: KEY, base_offset: 100, number: 0 };
 struct Segment {
     layout: Layout,
     index_file: Vec<u8>,
-    /// The entry of each piece, and whether the piece is sorted.
-    pieces: Vec<(IndexEntry, bool)>,
+    /// The entry of each fragment, and whether the fragment is sorted.
+    fragments: Vec<(IndexEntry, bool)>,
     /// The next address in each of two chains.
     tails: [Address; 2],
-    lane: usize,
+    stream: usize,
     next_offset: Offset,
 }
 
 fn address(entry: &IndexEntry) -> Address {
-    entry.extent.unwrap().address
+    entry.location.unwrap().address
 }
 
 impl Segment {
     fn new() -> Self {
-        let tails = [0, 1].map(|lane| ChainId { run: 1, shard: 0, lane }.start());
+        let tails = [0, 1].map(|stream| ChainId { run: 1, shard: 0, stream }.start());
         let (layout, next_offset) = (Layout::new(ID.base_offset), ID.base_offset);
-        Segment { layout, index_file: Vec::new(), pieces: Vec::new(), tails, lane: 0, next_offset }
+        Segment { layout, index_file: Vec::new(), fragments: Vec::new(), tails, stream: 0, next_offset }
     }
 
-    /// Appends a batch of one or more pieces, between those of other logs.
+    /// Appends a batch of one or more fragments, between those of other logs.
     fn append(&mut self, random: &mut Random, template: BatchMeta) {
-        self.lane ^= usize::from(random.chance(3));
+        self.stream ^= usize::from(random.chance(3));
         let (position, timestamp_before) = (self.layout.end(), self.layout.largest_timestamp());
         let lens: Vec<u32> =
             (0..[1, 1, 1, 3][random.below(4) as usize]).map(|_| 1 + random.below(20_000) as u32).collect();
         let (bytes, max_timestamp) =
             (lens.iter().sum::<u32>() as usize, self.next_offset + random.below(50).cast_signed());
         for (index, len) in lens.into_iter().enumerate() {
-            let tail = &mut self.tails[self.lane];
+            let tail = &mut self.tails[self.stream];
             *tail = if random.chance(10) {
                 tail.file.next().at(56)
             } else {
                 tail.plus(random.below(2) as usize * 999)
             };
-            let (extent, at) =
-                (Extent { address: *tail, len, crc: random.next_u64() as u32 }, self.layout.end());
-            *tail = extent.end();
+            let (location, at) =
+                (Location { address: *tail, len, crc: random.next_u64() as u32 }, self.layout.end());
+            *tail = location.end();
             let (offset, begins_batch) = (self.next_offset, index == 0);
-            self.pieces.push((
-                IndexEntry { position: at, offset, timestamp_before, begins_batch, extent: Some(extent) },
+            self.fragments.push((
+                IndexEntry { position: at, offset, timestamp_before, begins_batch, location: Some(location) },
                 false,
             ));
-            self.layout.push(extent);
+            self.layout.push(location);
             if begins_batch {
                 self.layout.note_batch(
                     &BatchMeta { base_offset: offset, bytes, max_timestamp, ..template },
@@ -70,23 +70,26 @@ impl Segment {
         self.next_offset += 1 + random.below(5).cast_signed();
     }
 
-    /// Finds a stretch of a span as the sorter does. The span may have no piece at the wanted addresses.
+    /// Finds a stretch of an extent as the sorter does. The extent may have no fragment at the wanted addresses.
     fn find_stretch(&self, random: &mut Random) -> Option<Sorted> {
-        let span = self.layout.spans().get(random.below(self.layout.spans().len() as u64 + 1) as usize)?;
-        let (first, last) = (span.files().start().number, span.files().end().number);
-        let file = span.addresses.start.chain().file(first + random.below((last - first + 1).into()) as u32);
+        let extent =
+            self.layout.extents().get(random.below(self.layout.extents().len() as u64 + 1) as usize)?;
+        let (first, last) = (extent.files().start().number, extent.files().end().number);
+        let file =
+            extent.addresses.start.chain().file(first + random.below((last - first + 1).into()) as u32);
         let wanted = file.at(0)..[file.at(30_000), file.end(), file.next().end()][random.below(3) as usize];
-        let pieces = || self.pieces.iter().map(|it| &it.0).filter(|it| span.positions.contains(&it.position));
-        let [from, to] = [wanted.start, wanted.end].map(|at| pieces().find(|it| address(it) >= at));
-        let position = |it: Option<&IndexEntry>| it.map_or(span.positions.end, |it| it.position);
-        let addresses = wanted.start..to.map_or(span.addresses.end, address);
-        span.overlaps(&wanted).then(|| Sorted { positions: position(from)..position(to), addresses })
+        let fragments =
+            || self.fragments.iter().map(|it| &it.0).filter(|it| extent.positions.contains(&it.position));
+        let [from, to] = [wanted.start, wanted.end].map(|at| fragments().find(|it| address(it) >= at));
+        let position = |it: Option<&IndexEntry>| it.map_or(extent.positions.end, |it| it.position);
+        let addresses = wanted.start..to.map_or(extent.addresses.end, address);
+        extent.overlaps(&wanted).then(|| Sorted { positions: position(from)..position(to), addresses })
     }
 
     fn sort(&mut self, stretch: Sorted) {
-        let released = self.layout.note_sorted(stretch.clone()).expect("the span is there");
+        let released = self.layout.note_sorted(stretch.clone()).expect("the extent is there");
         for (entry, is_sorted) in
-            self.pieces.iter_mut().filter(|it| stretch.positions.contains(&it.0.position))
+            self.fragments.iter_mut().filter(|it| stretch.positions.contains(&it.0.position))
         {
             assert_has(&released, entry);
             *is_sorted = true;
@@ -101,8 +104,8 @@ impl Segment {
 
     /// A batch boundary at or after a position.
     fn boundary(&self, random: &mut Random, least: u64) -> u64 {
-        let from = self.pieces.len().saturating_sub(random.below(2) as usize * random.below(40) as usize);
-        let next = self.pieces[from..].iter().find(|(it, _)| it.begins_batch && it.position >= least);
+        let from = self.fragments.len().saturating_sub(random.below(2) as usize * random.below(40) as usize);
+        let next = self.fragments[from..].iter().find(|(it, _)| it.begins_batch && it.position >= least);
         next.map_or(self.layout.end(), |(it, _)| it.position)
     }
 
@@ -110,8 +113,11 @@ impl Segment {
         let mut pages = (0..self.layout.pages()).map(|number| (number, self.page(number)));
         let page = pages.rfind(|(_, page)| page.entries[0].position < end);
         let removed = self.layout.truncate(end, page);
-        for (entry, _) in self.pieces.extract_if(.., |it| it.0.position >= end).filter(|it| !it.1) {
-            assert_has(removed.iter().find(|span| span.positions.contains(&entry.position)).unwrap(), &entry);
+        for (entry, _) in self.fragments.extract_if(.., |it| it.0.position >= end).filter(|it| !it.1) {
+            assert_has(
+                removed.iter().find(|extent| extent.positions.contains(&entry.position)).unwrap(),
+                &entry,
+            );
         }
     }
 
@@ -132,17 +138,17 @@ impl Segment {
             &decoded.segments[0].layout,
         );
         let mut restarted = Segment { layout, ..self.clone() };
-        restarted.pieces.retain(|(entry, _)| entry.position < end);
+        restarted.fragments.retain(|(entry, _)| entry.position < end);
         restarted
     }
 
     fn check(&self) {
-        let (layout, spans) = (&self.layout, self.layout.spans());
-        assert_eq!(layout.end(), self.pieces.last().map_or(START, |last| last.0.end()));
-        assert!(spans.iter().flat_map(|it| [it.positions.start, it.positions.end]).is_sorted());
-        let unsorted = self.pieces.iter().filter(|it| !it.1).map(|(it, _)| it.end() - it.position);
-        assert_eq!(spans.iter().map(Span::bytes).sum::<u64>(), unsorted.sum());
-        assert_eq!(layout.needs_file(), self.pieces.iter().any(|it| it.1));
+        let (layout, extents) = (&self.layout, self.layout.extents());
+        assert_eq!(layout.end(), self.fragments.last().map_or(START, |last| last.0.end()));
+        assert!(extents.iter().flat_map(|it| [it.positions.start, it.positions.end]).is_sorted());
+        let unsorted = self.fragments.iter().filter(|it| !it.1).map(|(it, _)| it.end() - it.position);
+        assert_eq!(extents.iter().map(Extent::bytes).sum::<u64>(), unsorted.sum());
+        assert_eq!(layout.needs_file(), self.fragments.iter().any(|it| it.1));
 
         let mut index: Vec<IndexEntry> =
             (0..layout.pages()).flat_map(|number| self.page(number).entries).collect();
@@ -150,40 +156,40 @@ impl Segment {
         assert!(index.is_sorted_by(|a, b| a.position < b.position && a.offset <= b.offset));
         assert!(index.is_sorted_by_key(|it| it.timestamp_before));
         let (mut found, mut last_batch) = (0, START);
-        for (piece, is_sorted) in &self.pieces {
-            let entry = index.get(found).filter(|it| it.position == piece.position);
-            assert_eq!(layout.span_at(piece.position).is_none(), *is_sorted);
-            if let Some(span) = layout.span_at(piece.position) {
-                assert_has(span, piece);
+        for (fragment, is_sorted) in &self.fragments {
+            let entry = index.get(found).filter(|it| it.position == fragment.position);
+            assert_eq!(layout.extent_at(fragment.position).is_none(), *is_sorted);
+            if let Some(extent) = layout.extent_at(fragment.position) {
+                assert_has(extent, fragment);
                 assert_eq!(
-                    entry.map(|it| it.extent),
-                    Some(piece.extent),
-                    "a piece in the journal has its entry"
+                    entry.map(|it| it.location),
+                    Some(fragment.location),
+                    "a fragment in the journal has its entry"
                 );
             }
-            if piece.begins_batch {
+            if fragment.begins_batch {
                 assert!(
-                    entry.is_none_or(|it| IndexEntry { extent: piece.extent, ..*it } == *piece),
+                    entry.is_none_or(|it| IndexEntry { location: fragment.location, ..*it } == *fragment),
                     "{entry:?}"
                 );
-                last_batch = if entry.is_some() { piece.position } else { last_batch };
-                assert!(piece.position < last_batch + 4 * INTERVAL_BYTES, "a reader has little to skip");
-                let near = layout.find(|it| it.offset <= piece.offset).map(|it| it.position);
-                assert!(near.is_none_or(|near| (last_batch..=piece.position).contains(&near)), "{near:?}");
+                last_batch = if entry.is_some() { fragment.position } else { last_batch };
+                assert!(fragment.position < last_batch + 4 * INTERVAL_BYTES, "a reader has little to skip");
+                let near = layout.find(|it| it.offset <= fragment.offset).map(|it| it.position);
+                assert!(near.is_none_or(|near| (last_batch..=fragment.position).contains(&near)), "{near:?}");
             }
             found += usize::from(entry.is_some());
         }
-        assert_eq!(found, index.len(), "each entry is at a piece");
+        assert_eq!(found, index.len(), "each entry is at a fragment");
     }
 }
 
-fn assert_has(span: &Span, piece: &IndexEntry) {
-    let extent = piece.extent.unwrap();
+fn assert_has(extent: &Extent, fragment: &IndexEntry) {
+    let location = fragment.location.unwrap();
     assert!(
-        span.addresses.start <= extent.address && extent.end() <= span.addresses.end,
-        "{span:?} {piece:?}"
+        extent.addresses.start <= location.address && location.end() <= extent.addresses.end,
+        "{extent:?} {fragment:?}"
     );
-    assert!(span.files().contains(&extent.address.file));
+    assert!(extent.files().contains(&location.address.file));
 }
 
 #[test]
@@ -196,7 +202,7 @@ fn a_layout_knows_the_place_of_each_byte_through_all_that_happens_to_it() {
                 0..3 => (0..=random.below(6)).for_each(|_| it.append(random, template)),
                 3..6 => {
                     let stretch = it.find_stretch(random);
-                    // The span may grow while it is sorted, and a checkpoint may take the new entries out of memory.
+                    // The extent may grow while it is sorted, and a checkpoint may take the new entries out of memory.
                     if random.chance(40) {
                         it.append(random, template);
                     }
@@ -233,10 +239,10 @@ fn a_sorted_or_paged_segment_gives_its_memory_back() {
     let mut sorted = paged.clone();
     paged.checkpoint(paged.layout.end(), 0);
     paged.layout.forget(false, |_| true);
-    assert_eq!(paged.layout.entries.len(), paged.pieces.len(), "readers of the cache need them");
+    assert_eq!(paged.layout.entries.len(), paged.fragments.len(), "readers of the cache need them");
     paged.layout.forget(false, |_| false);
     assert_eq!(paged.layout.memory_bytes(), 0);
-    for Span { positions, addresses, .. } in sorted.layout.spans().to_vec() {
+    for Extent { positions, addresses, .. } in sorted.layout.extents().to_vec() {
         sorted.sort(Sorted { positions, addresses });
     }
     sorted.layout.forget(false, |_| false);
@@ -248,17 +254,17 @@ fn a_sorted_or_paged_segment_gives_its_memory_back() {
 fn random_entries(random: &mut Random, count: u64) -> Vec<IndexEntry> {
     let (mut number, mut position) = (|| random.next_u64() >> random.below(64), START);
     let entry = |_| {
-        let file = ChainId { run: number() as u32 % 2 * u32::MAX, shard: u16::MAX, lane: 3 }
+        let file = ChainId { run: number() as u32 % 2 * u32::MAX, shard: u16::MAX, stream: 3 }
             .file(number() as u32 % 2);
-        let extent = Extent {
+        let location = Location {
             address: file.at(number() as u32 / 2),
             len: 1 + number() as u32 % 99_999,
             crc: number() as u32,
         };
         let (offset, timestamp_before) = (number().cast_signed(), number().cast_signed().wrapping_neg());
         position += 100_000 + (number() >> 20);
-        let (begins_batch, extent) = (number() % 2 == 0, (number() % 4 > 0).then_some(extent));
-        IndexEntry { position, offset, timestamp_before, begins_batch, extent }
+        let (begins_batch, location) = (number() % 2 == 0, (number() % 4 > 0).then_some(location));
+        IndexEntry { position, offset, timestamp_before, begins_batch, location }
     };
     (0..count).map(entry).collect()
 }

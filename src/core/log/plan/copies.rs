@@ -5,13 +5,13 @@
 //!
 //! | source | stretch | logs | cost besides the writes |
 //! |---|---|---|---|
-//! | `Cache` | the end of a lane, before it leaves the cache | all with enough for a write | nothing |
+//! | `Cache` | the end of a stream, before it leaves the cache | all with enough for a write | nothing |
 //! | `Pass` | as much as the cache can hold | the same | reading the stretch |
-//! | `Pieces` | the start of one span | one that is sure to be read | a read for each piece |
+//! | `Fragments` | the start of one extent | one that is sure to be read | a read for each fragment |
 
 use super::{JournalFile, Limits, OPERATIONS_PER_LOG, Pace, Round, Source, Traffic};
 use crate::journal::Address;
-use crate::layout::Span;
+use crate::layout::Extent;
 use crate::scheduler::OPERATION_BYTES;
 use ringlog_base::Order;
 use std::cmp::Reverse;
@@ -19,21 +19,21 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// A log that is sure to be read is copied if that saves the first number of reads. A compacted log keeps growing, so it
-/// gets a round of its own only for the second number. A round gathers about twice as many pieces.
+/// gets a round of its own only for the second number. A round gathers about twice as many fragments.
 const SAVED_READS_MIN: u64 = 16;
 const SAVED_READS_PER_ROUND: u64 = 64;
 
-/// A reader has to look up, verify and copy each piece, even if the pieces touch. That is estimated at 4 µs, or this many bytes.
-const PIECE_BYTES: u64 = 512;
+/// A reader has to look up, verify and copy each fragment, even if the fragments touch. That is estimated at 4 µs, or this many bytes.
+const FRAGMENT_BYTES: u64 = 512;
 
 /// This many logs with too few bytes for a write are copied with their neighbours anyway, so that the files are freed.
 const SMALL_LOGS_MIN: usize = 8;
 
-/// A copy may divide a span while the log has fewer spans than this, plus one for each `Limits::file_bytes` of its size.
-const SPANS_MIN: u64 = 16;
+/// A copy may divide an extent while the log has fewer extents than this, plus one for each `Limits::file_bytes` of its size.
+const EXTENTS_MIN: u64 = 16;
 
-/// A plan prices copies for this many of the most scattered spans, and for as many others in turn.
-const SPANS_TRIED: usize = 3;
+/// A plan prices copies for this many of the most scattered extents, and for as many others in turn.
+const EXTENTS_TRIED: usize = 3;
 
 /// Few readers come back for records that live for less than this time.
 const SHORT_LIFETIME: Duration = Duration::from_mins(10);
@@ -41,23 +41,23 @@ const SHORT_LIFETIME: Duration = Duration::from_mins(10);
 /// The stored batches are searched at this interval while no copy of them pays.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// Every plan gets the spans of up to this many quiet logs.
+/// Every plan gets the extents of up to this many quiet logs.
 const QUIET_LOGS_FEW: usize = 128;
 
 /// While no copy of more quiet logs pays, the pause between their searches grows to this time for each log. The searches
 /// never end, because the prices depend on the load and on the free space.
 const SEARCH_PAUSE_PER_QUIET_LOG: Duration = Duration::from_millis(10);
 
-/// The shortest wait for cached batches. It is only an estimate, because the traffic is that of all lanes and shards.
+/// The shortest wait for cached batches. It is only an estimate, because the traffic is that of all streams and shards.
 const WAIT_MIN: Duration = Duration::from_millis(40);
 
-/// Whether readers will want the batches of a span from the disk.
+/// Whether readers will want the batches of an extent from the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demand {
     /// The batches expire soon, or move to an object store.
     Unlikely,
     Possible,
-    /// A reader has had to gather batches of the span.
+    /// A reader has had to gather batches of the extent.
     Proven,
     /// The log is compacted, so it is read whole: by compaction, by a coordinator, or to restore a table.
     Certain,
@@ -86,13 +86,13 @@ impl Demand {
     }
 }
 
-/// A span that can be sorted.
+/// An extent that can be sorted.
 #[derive(Clone, Debug)]
 pub struct Scattered {
     /// The caller's number for the log, and the log's size.
     pub log: usize,
     pub log_bytes: u64,
-    pub span: Span,
+    pub extent: Extent,
     pub demand: Demand,
     /// The log keeps its records for longer than `journal.erase.ms`. So it has to be sorted when a neighbour was.
     pub outlives_erasure: bool,
@@ -104,15 +104,15 @@ impl Scattered {
 
     /// Whether a log with this much in the journal can justify a copy. Smaller logs are copied only with their neighbours.
     #[must_use]
-    pub fn may_pay(limits: &Limits, bytes: u64, pieces: u64) -> bool {
+    pub fn may_pay(limits: &Limits, bytes: u64, fragments: u64) -> bool {
         bytes >= limits.file_bytes / 256
-            || pieces * (OPERATION_BYTES + PIECE_BYTES) >= SAVED_READS_MIN * OPERATION_BYTES
+            || fragments * (OPERATION_BYTES + FRAGMENT_BYTES) >= SAVED_READS_MIN * OPERATION_BYTES
     }
 }
 
-/// The durable entries of a lane that are in the cache.
+/// The durable entries of a stream that are in the cache.
 #[derive(Clone, Debug)]
-pub struct CachedLane {
+pub struct CachedStream {
     pub addresses: Range<Address>,
     pub bytes: u64,
 }
@@ -124,7 +124,7 @@ pub struct Budget<'a> {
     pub traffic: Traffic,
     /// The size of the cache, and its entries.
     pub cache_bytes: u64,
-    pub cached: &'a [CachedLane],
+    pub cached: &'a [CachedStream],
     /// `SpacePlan::copy_bytes_max`.
     pub bytes_max: CopyRoom,
 }
@@ -152,7 +152,7 @@ pub struct CopyPlan {
 /// Plans the copies of one shard.
 #[derive(Debug, Default)]
 pub struct CopyPlanner {
-    /// The position at which the next search samples the lower-ranked spans. It rotates, so that top-ranked spans whose
+    /// The position at which the next search samples the lower-ranked extents. It rotates, so that top-ranked extents whose
     /// copies cost too much hide no better candidate.
     turn: usize,
     /// The earliest time for the next search among the batches on the disk.
@@ -164,8 +164,8 @@ pub struct CopyPlanner {
 }
 
 impl CopyPlanner {
-    /// Whether the next plan should get the spans of the quiet logs, instead of `QuietLogs::as_neighbours`. `logs` of them
-    /// have spans, and `may_pay` says whether any can justify a copy.
+    /// Whether the next plan should get the extents of the quiet logs, instead of `QuietLogs::as_neighbours`. `logs` of them
+    /// have extents, and `may_pay` says whether any can justify a copy.
     pub fn takes_quiet(&mut self, now: Duration, logs: usize, may_pay: bool) -> bool {
         if logs <= QUIET_LOGS_FEW || !may_pay {
             self.quiet_searches = None;
@@ -185,20 +185,20 @@ impl CopyPlanner {
         self.quiet_searches = None;
     }
 
-    /// `files` must be in order, and the spans of each log must follow each other.
+    /// `files` must be in order, and the extents of each log must follow each other.
     pub fn plan(
         &mut self,
         limits: &Limits,
         budget: &Budget<'_>,
         files: &[JournalFile],
-        spans: &[Scattered],
+        extents: &[Scattered],
     ) -> CopyPlan {
         let (ruler, mut due_in) = (Ruler::of(files), None);
         let CopyRoom { steady, spare } = budget.bytes_max;
         let pricing = |pace, least, bytes_max: u64| {
             let may_copy = bytes_max > 0 && (pace == Pace::Steady || budget.traffic.has_spare_time);
-            let spans = ruler.place(limits, if may_copy { spans } else { &[] }, least);
-            Pricing { limits, budget, ruler: &ruler, spans, pace, bytes_max }
+            let extents = ruler.place(limits, if may_copy { extents } else { &[] }, least);
+            Pricing { limits, budget, ruler: &ruler, extents, pace, bytes_max }
         };
         let both = [
             pricing(Pace::Steady, Demand::Certain, steady),
@@ -220,7 +220,7 @@ impl CopyPlanner {
             offer = both.iter().filter_map(|it| it.best_stored(self.turn)).find(&mut has_room);
             if offer.is_none() {
                 (self.turn, self.search_at) =
-                    (self.turn.wrapping_add(SPANS_TRIED), budget.now + SEARCH_PAUSE);
+                    (self.turn.wrapping_add(EXTENTS_TRIED), budget.now + SEARCH_PAUSE);
             }
         }
         let copy = offer.map(|Offer { stretch, pace, source, logs, .. }| {
@@ -266,13 +266,13 @@ impl<'a> Ruler<'a> {
         start..end
     }
 
-    /// The spans with durable bytes and at least some demand.
-    fn place<'s>(&self, limits: &Limits, spans: &'s [Scattered], least: Demand) -> Vec<Placed<'s>> {
+    /// The extents with durable bytes and at least some demand.
+    fn place<'s>(&self, limits: &Limits, extents: &'s [Scattered], least: Demand) -> Vec<Placed<'s>> {
         let mut placed = Vec::new();
-        for log in spans.chunk_by(|a, b| a.log == b.log) {
-            let may_divide = (log.len() as u64) < SPANS_MIN + log[0].log_bytes / limits.file_bytes;
+        for log in extents.chunk_by(|a, b| a.log == b.log) {
+            let may_divide = (log.len() as u64) < EXTENTS_MIN + log[0].log_bytes / limits.file_bytes;
             for it in log.iter().filter(|it| it.demand >= least) {
-                let stretch = self.at(it.span.addresses.start)..self.at(it.span.addresses.end);
+                let stretch = self.at(it.extent.addresses.start)..self.at(it.extent.addresses.end);
                 placed.extend((!stretch.is_empty()).then_some(Placed { it, stretch, may_divide }));
             }
         }
@@ -280,7 +280,7 @@ impl<'a> Ruler<'a> {
     }
 }
 
-/// A span on the ruler.
+/// An extent on the ruler.
 struct Placed<'a> {
     it: &'a Scattered,
     stretch: Range<u64>,
@@ -288,18 +288,18 @@ struct Placed<'a> {
 }
 
 impl Placed<'_> {
-    /// The estimated part of the span in a stretch.
+    /// The estimated part of the extent in a stretch.
     fn part(&self, stretch: &Range<u64>) -> Option<Part> {
         let (start, end) = (self.stretch.start.max(stretch.start), self.stretch.end.min(stretch.end));
         let length = end.checked_sub(start).filter(|length| *length > 0)?;
         let share = length as f64 / (self.stretch.end - self.stretch.start) as f64;
-        let [bytes, reads] = [self.it.span.bytes(), self.it.span.pieces * OPERATION_BYTES]
+        let [bytes, reads] = [self.it.extent.bytes(), self.it.extent.fragments * OPERATION_BYTES]
             .map(|all| (all as f64 * share).ceil() as u64);
-        // A reader takes each piece alone, or reads the whole stretch.
+        // A reader takes each fragment alone, or reads the whole stretch.
         let mut saved = reads.min(length).saturating_sub(bytes);
         // Only spare time pays for this saving, and compacted logs are copied at any load.
         if self.it.demand < Demand::Certain {
-            saved += reads / OPERATION_BYTES * PIECE_BYTES;
+            saved += reads / OPERATION_BYTES * FRAGMENT_BYTES;
         }
         let is_movable =
             self.it.log != Scattered::STAYING && (self.may_divide || start == self.stretch.start);
@@ -307,7 +307,7 @@ impl Placed<'_> {
     }
 }
 
-/// What a span has in a stretch.
+/// What an extent has in a stretch.
 #[derive(Clone, Copy)]
 struct Part {
     log: usize,
@@ -343,27 +343,27 @@ struct Offer {
     percent: u64,
 }
 
-/// The end of a lane that can be copied before it leaves the cache.
+/// The end of a stream that can be copied before it leaves the cache.
 struct CacheWindow {
     stretch: Range<u64>,
     /// A copy is due when its stretch is this long.
     due_bytes: u64,
 }
 
-/// Finds and prices the copies of some spans.
+/// Finds and prices the copies of some extents.
 struct Pricing<'a> {
     limits: &'a Limits,
     budget: &'a Budget<'a>,
     ruler: &'a Ruler<'a>,
-    spans: Vec<Placed<'a>>,
+    extents: Vec<Placed<'a>>,
     pace: Pace,
     bytes_max: u64,
 }
 
 impl Pricing<'_> {
-    /// The rule. Returns the copy of some spans in a stretch, if its value exceeds its cost.
-    fn offer(&self, spans: &[Placed<'_>], mut stretch: Range<u64>, source: Source) -> Option<Offer> {
-        let mut parts: Vec<Part> = spans.iter().filter_map(|it| it.part(&stretch)).collect();
+    /// The rule. Returns the copy of some extents in a stretch, if its value exceeds its cost.
+    fn offer(&self, extents: &[Placed<'_>], mut stretch: Range<u64>, source: Source) -> Option<Offer> {
+        let mut parts: Vec<Part> = extents.iter().filter_map(|it| it.part(&stretch)).collect();
         parts.dedup_by(|next, it| {
             let is_same = next.log == it.log;
             if is_same {
@@ -379,7 +379,7 @@ impl Pricing<'_> {
         stretch.start = stretch.end;
         for it in parts {
             if it.is_movable && (takes_all || is_large(&it)) {
-                let reading = if source == Source::Pieces { it.bytes + it.saved } else { 0 };
+                let reading = if source == Source::Fragments { it.bytes + it.saved } else { 0 };
                 cost += reading + it.bytes + OPERATIONS_PER_LOG * OPERATION_BYTES;
                 value += if is_large(&it) { it.value() } else { 0 };
                 (bytes, stretch.start) = (bytes + it.bytes, stretch.start.min(it.start));
@@ -392,7 +392,7 @@ impl Pricing<'_> {
         cost += match source {
             Source::Cache => 0,
             Source::Pass => stretch.end - stretch.start,
-            Source::Pieces => self.cost_of_erasure(&stretch),
+            Source::Fragments => self.cost_of_erasure(&stretch),
         };
         (value > cost && bytes <= self.bytes_max).then(|| Offer {
             stretch,
@@ -404,7 +404,7 @@ impl Pricing<'_> {
         })
     }
 
-    /// The old copy of a log's pieces has to be erased in time, so long-lived neighbours get a copy that they may not need.
+    /// The old copy of a log's fragments has to be erased in time, so long-lived neighbours get a copy that they may not need.
     /// The logs that were read share that loss.
     fn cost_of_erasure(&self, stretch: &Range<u64>) -> u64 {
         if stretch.is_empty()
@@ -414,8 +414,10 @@ impl Pricing<'_> {
             return 0;
         }
         let (mut loss, mut sharers) = (0, 0);
-        for (span, part) in self.spans.iter().filter_map(|span| Some((span.it, span.part(stretch)?))) {
-            loss += u64::from(span.outlives_erasure) * (2 * part.bytes).saturating_sub(part.value());
+        for (extent, part) in
+            self.extents.iter().filter_map(|extent| Some((extent.it, extent.part(stretch)?)))
+        {
+            loss += u64::from(extent.outlives_erasure) * (2 * part.bytes).saturating_sub(part.value());
             sharers += u64::from(part.demand >= Demand::Proven);
         }
         loss / sharers.max(1)
@@ -427,10 +429,10 @@ impl Pricing<'_> {
         traffic.written_bytes_per_second as f64 / traffic.spare_bytes_per_second.max(1) as f64
     }
 
-    /// The windows of the lanes with which copies can keep up. In other lanes they would only chop up the spans.
+    /// The windows of the streams with which copies can keep up. In other streams they would only chop up the extents.
     fn cache_windows(&self) -> Vec<CacheWindow> {
-        let total: u64 = self.budget.cached.iter().map(|lane| lane.bytes).sum();
-        let window = |CachedLane { addresses, bytes }: &CachedLane| {
+        let total: u64 = self.budget.cached.iter().map(|stream| stream.bytes).sum();
+        let window = |CachedStream { addresses, bytes }: &CachedStream| {
             let load = self.load() * *bytes as f64 / total.max(1) as f64;
             let has_evicted = addresses.start > addresses.start.chain().start();
             let capacity = if has_evicted { *bytes } else { self.budget.cache_bytes };
@@ -447,7 +449,7 @@ impl Pricing<'_> {
     fn best_cached(&self, due_in: &mut Option<Duration>) -> Option<Offer> {
         let rate = self.budget.traffic.written_bytes_per_second;
         let due = |window: &CacheWindow| {
-            let it = self.offer(&self.spans, window.stretch.clone(), Source::Cache)?;
+            let it = self.offer(&self.extents, window.stretch.clone(), Source::Cache)?;
             let missing = window.due_bytes.saturating_sub(it.stretch.end - it.stretch.start);
             if missing == 0 || rate == 0 || it.bytes >= it.logs.len() as u64 * self.limits.file_bytes / 8 {
                 return Some(it);
@@ -467,13 +469,13 @@ impl Pricing<'_> {
             length = length.min((self.budget.cache_bytes as f64 / 10.0 / self.load().max(0.1)) as u64);
         }
         let (mut ranked, windows) = (Vec::new(), self.cache_windows());
-        for (index, it) in self.spans.iter().enumerate() {
+        for (index, it) in self.extents.iter().enumerate() {
             let start = it.stretch.start;
             let first = it
                 .part(&(start..start + length))
                 .filter(|first| first.is_movable && first.value() > first.bytes);
             let is_due = |first: &Part| {
-                self.by_pieces(it).is_some()
+                self.by_fragments(it).is_some()
                     || (first.demand < Demand::Certain && first.is_large(self.limits, Demand::Possible))
             };
             if let Some(first) = first.filter(is_due)
@@ -483,26 +485,26 @@ impl Pricing<'_> {
             }
         }
         ranked.order();
-        let (best, others) = ranked.split_at(SPANS_TRIED.min(ranked.len()));
-        let in_turn = others.iter().cycle().skip(turn % others.len().max(1)).take(SPANS_TRIED);
+        let (best, others) = ranked.split_at(EXTENTS_TRIED.min(ranked.len()));
+        let in_turn = others.iter().cycle().skip(turn % others.len().max(1)).take(EXTENTS_TRIED);
         let offers = |&(_, _, index): &(_, _, usize)| {
-            let alone = |stretch| self.offer(&self.spans[index..=index], stretch, Source::Pieces);
-            let it = &self.spans[index];
+            let alone = |stretch| self.offer(&self.extents[index..=index], stretch, Source::Fragments);
+            let it = &self.extents[index];
             [
-                self.offer(&self.spans, self.in_one_pass(it, length), Source::Pass),
-                self.by_pieces(it).and_then(alone),
+                self.offer(&self.extents, self.in_one_pass(it, length), Source::Pass),
+                self.by_fragments(it).and_then(alone),
             ]
         };
         best.iter().chain(in_turn).flat_map(offers).flatten().min_by_key(|it| Reverse(it.percent))
     }
 
-    /// The stretch for a pass over the start of a span. It also has the ends of the spans nearby, and leaves no slivers.
+    /// The stretch for a pass over the start of an extent. It also has the ends of the extents nearby, and leaves no slivers.
     fn in_one_pass(&self, it: &Placed<'_>, length: u64) -> Range<u64> {
-        let chain = it.it.span.addresses.start.chain();
+        let chain = it.it.extent.addresses.start.chain();
         let others = || {
-            self.spans
+            self.extents
                 .iter()
-                .filter(|other| other.it.span.addresses.start.chain() == chain)
+                .filter(|other| other.it.extent.addresses.start.chain() == chain)
                 .map(|other| &other.stretch)
         };
         let near = it.stretch.start.saturating_sub(length / 4)..it.stretch.start;
@@ -514,9 +516,9 @@ impl Pricing<'_> {
         start..start + (end - start).div_ceil((end - start).div_ceil(length))
     }
 
-    /// The stretch for a copy of one span alone. Gathering the pieces costs as much as it saves one reader, so the demand
+    /// The stretch for a copy of one extent alone. Gathering the fragments costs as much as it saves one reader, so the demand
     /// must be known.
-    fn by_pieces(&self, it: &Placed<'_>) -> Option<Range<u64>> {
+    fn by_fragments(&self, it: &Placed<'_>) -> Option<Range<u64>> {
         let (Range { start, end }, all) = (it.stretch.clone(), it.part(&it.stretch)?);
         let least = match all.demand {
             Demand::Unlikely | Demand::Possible => return None,

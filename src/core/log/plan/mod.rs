@@ -3,7 +3,7 @@
 //!
 //! | module | question |
 //! |---|---|
-//! | `lanes` | Which lane of the journal gets the batches of a topic? |
+//! | `streams` | Which stream of the journal gets the batches of a topic? |
 //! | `checkpoints` | Which logs need a checkpoint, so that a restart reads little and the memory stays bounded? |
 //! | `usage` | How much of each file do the logs still need? |
 //! | `quiet` | What do the logs that don't change add to these answers? |
@@ -15,23 +15,23 @@
 mod checkpoints;
 mod copies;
 mod erasures;
-mod lanes;
 #[cfg(test)]
 mod model;
 mod quiet;
 mod round;
 mod space;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod usage;
 
 pub use checkpoints::CheckpointPlanner;
-pub use copies::{Budget, CachedLane, CopyPlan, CopyPlanner, CopyRoom, Demand, Ruler, Scattered};
+pub use copies::{Budget, CachedStream, CopyPlan, CopyPlanner, CopyRoom, Demand, Ruler, Scattered};
 pub use erasures::Erasures;
-pub use lanes::{LanePlanner, TopicLogs};
 pub use quiet::{Counted, LogSizes, LogSummary, Queue, QuietLogs};
 pub use round::{OPERATIONS_PER_LOG, Pace, Round, Source};
 pub use space::{CHECKPOINT_OPERATIONS, Room, Situation, Space, SpacePlan, SpacePlanner};
+pub use streams::{StreamPlanner, TopicLogs};
 pub use usage::{Density, FileState, FileUse, JournalFile, Others, survey};
 
 use crate::journal::ENTRY_BYTES_MAX;
@@ -60,8 +60,8 @@ pub struct Limits {
     pub file_bytes: u64,
     /// `journal.bytes`: the most dead bytes that are tolerated, as far as sorting can free them.
     pub dead_bytes: u64,
-    /// The most pieces that a restart has to replay. Their index entries are in memory until then.
-    pub replay_pieces: u64,
+    /// The most fragments that a restart has to replay. Their index entries are in memory until then.
+    pub replay_fragments: u64,
     /// The part of the cache for bytes of the journal that were read beside the wanted ones.
     pub read_around_bytes: usize,
 }
@@ -70,7 +70,7 @@ impl Limits {
     const FILE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=32 << 20;
     const FILE_BYTES_MAX: u64 = 256 << 20;
     /// A restart reads about 150 bytes of the journal's indexes for each.
-    const REPLAY_PIECES_MAX: usize = 512 << 10;
+    const REPLAY_FRAGMENTS_MAX: usize = 512 << 10;
 
     /// `cache_bytes` and `disk_bytes` are this shard's shares.
     #[must_use]
@@ -79,7 +79,7 @@ impl Limits {
         Limits {
             file_bytes: block_floor(file_bytes).clamp(*Self::FILE_BYTES.start(), *Self::FILE_BYTES.end()),
             dead_bytes: journal_bytes,
-            replay_pieces: ((Self::index_bytes(cache_bytes) / Layout::ENTRY_BYTES) as u64).max(64),
+            replay_fragments: ((Self::index_bytes(cache_bytes) / Layout::ENTRY_BYTES) as u64).max(64),
             read_around_bytes: Self::read_around_bytes(cache_bytes),
         }
     }
@@ -90,16 +90,16 @@ impl Limits {
         (cache_bytes / 2).min(256 << 20)
     }
 
-    /// The part of a shard's share of the cache that the index entries of uncovered pieces may take.
+    /// The part of a shard's share of the cache that the index entries of uncovered fragments may take.
     #[must_use]
     pub fn index_bytes(cache_bytes: usize) -> usize {
-        (cache_bytes / 4).min(Self::REPLAY_PIECES_MAX * Layout::ENTRY_BYTES)
+        (cache_bytes / 4).min(Self::REPLAY_FRAGMENTS_MAX * Layout::ENTRY_BYTES)
     }
 
-    /// The free space that the next files of some lanes and a round of sorting need.
+    /// The free space that the next files of some streams and a round of sorting need.
     #[must_use]
-    pub fn reserved_bytes(&self, lanes: u64) -> u64 {
-        ROOM_BYTES_MIN + (lanes + 1) * self.file_bytes
+    pub fn reserved_bytes(&self, streams: u64) -> u64 {
+        ROOM_BYTES_MIN + (streams + 1) * self.file_bytes
     }
 
     /// The size of the largest entry.
@@ -119,7 +119,7 @@ impl Limits {
     /// A checkpoint takes up to this many index entries of a segment itself, instead of writing a page.
     #[must_use]
     pub fn inline_entries(&self) -> usize {
-        usize::try_from(self.replay_pieces / 1024).unwrap_or(usize::MAX).clamp(2, 32)
+        usize::try_from(self.replay_fragments / 1024).unwrap_or(usize::MAX).clamp(2, 32)
     }
 
     /// The length of the longest stretch that a round reads in one pass.

@@ -3,7 +3,7 @@
 //!
 //! | module | duty |
 //! |---|---|
-//! | `logs` | topics and their logs, with the exact place of each piece |
+//! | `logs` | topics and their logs, with the exact place of each fragment |
 //! | `disk` | the files, their space, and the check that nothing needed is freed |
 //! | `shard` | asks the planners, and performs their answers |
 //! | `readers` | what copies buy for readers, and what they cost |
@@ -16,7 +16,7 @@ mod scale;
 mod shard;
 
 use super::{FILE_AGE_MAX, Limits};
-use crate::journal::LANES;
+use crate::journal::STREAMS;
 use logs::{Keep, Topic};
 use ringlog_base::random::Random;
 use ringlog_seeds::Seeds;
@@ -28,10 +28,10 @@ const GIB: u64 = 1 << 30;
 const LARGE_DISK: u64 = 4000 * GIB;
 const UNLIMITED: u64 = u64::MAX;
 
-/// The space that doesn't grow with the records: the fixed part of the allowance, and for each lane the open file and
+/// The space that doesn't grow with the records: the fixed part of the allowance, and for each stream the open file and
 /// the next one. That is at most 2.125 GiB.
 fn fixed_bytes(limits: &Limits, live_bytes: u64) -> u64 {
-    limits.allowance(0, 0) + 2 * LANES as u64 * limits.new_file_bytes(live_bytes)
+    limits.allowance(0, 0) + 2 * STREAMS as u64 * limits.new_file_bytes(live_bytes)
 }
 
 /// Offers `rate` bytes per second for some seconds that let the logs fill, and then for some with a check after each.
@@ -120,8 +120,8 @@ fn assert_within_allowance(shard: &Shard) {
 }
 
 #[test]
-fn more_lifetimes_than_lanes_stay_within_the_allowance() {
-    // If the longest lives have the lanes, the others can share one without any copying.
+fn more_lifetimes_than_streams_stay_within_the_allowance() {
+    // If the longest lives have the streams, the others can share one without any copying.
     let mut shard = Shard::new(UNLIMITED, LARGE_DISK, &lifetimes(6, 5, 2.2));
     let it = run("6 lifetimes", &mut shard, DISK_RATE, [260, 150], assert_within_allowance);
     assert!(it.copied * 50 <= it.appended, "{it:?}");
@@ -194,7 +194,7 @@ fn deleting_a_topic_on_a_nearly_full_disk_frees_its_space_and_stops_no_producer(
 }
 
 /// The slack is the time in a spare file, and the time to sort what becomes due at once. That takes long only with many
-/// more lifetimes than lanes.
+/// more lifetimes than streams.
 #[test]
 fn deleted_records_leave_by_their_deadline_at_full_load() {
     for (topics, sorting_seconds) in [(lifetimes(2, 20, 10.0), 5), (lifetimes(8, 5, 3.0), 90)] {

@@ -2,7 +2,7 @@
 
 use super::{Demand, FileUse, JournalFile, Ruler, Scattered, TopicLogs};
 use crate::journal::{Address, ChainId, FileId};
-use crate::layout::Span;
+use crate::layout::Extent;
 use ringlog_base::{PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
 use std::ops::Range;
 
@@ -15,9 +15,9 @@ const FIRST_KEY: TopicPartition =
 /// The orders in which quiet logs wait for work. Each has its own kind of value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Queue {
-    /// The shard's count of pieces at the log's oldest piece that no checkpoint covers.
+    /// The shard's count of fragments at the log's oldest fragment that no checkpoint covers.
     Uncovered,
-    /// The same count when the log gave up a span that its checkpoint still has.
+    /// The same count when the log gave up an extent that its checkpoint still has.
     Released,
     /// Since when the log differs from its checkpoint, in ms of the monotonic clock.
     Uncheckpointed,
@@ -39,9 +39,9 @@ pub enum Queue {
 pub struct LogSummary {
     pub size_bytes: u64,
     pub is_tiered: bool,
-    /// Each span with whether it is live, as for `survey`.
-    pub spans: Vec<(Span, bool)>,
-    /// The addresses from which a restart has to replay the log's pieces.
+    /// Each extent with whether it is live, as for `survey`.
+    pub extents: Vec<(Extent, bool)>,
+    /// The addresses from which a restart has to replay the log's fragments.
     pub uncovered: Vec<Address>,
     pub queues: Vec<(Queue, u64)>,
 }
@@ -50,7 +50,7 @@ pub struct LogSummary {
 #[derive(Debug)]
 pub struct Counted {
     summary: LogSummary,
-    /// The length of each span in its first file, in its last file if that is another, and in all files.
+    /// The length of each extent in its first file, in its last file if that is another, and in all files.
     lengths: Box<[[u64; 3]]>,
 }
 
@@ -61,16 +61,16 @@ impl Counted {
     }
 }
 
-/// What the spans change at one file. The pairs are bytes and pieces.
+/// What the extents change at one file. The pairs are bytes and fragments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Edge {
-    /// The live spans that begin in the file, and the contents of the spans that begin or end there.
+    /// The live extents that begin in the file, and the contents of the extents that begin or end there.
     begun: i128,
     contents: [i128; 2],
-    /// For all files from here on: the spans and the live spans that come from an earlier file, and the contents of each
-    /// byte from the spans that pass through.
+    /// For all files from here on: the extents and the live extents that come from an earlier file, and the contents of each
+    /// byte from the extents that pass through.
     pins: i128,
-    spans: i128,
+    extents: i128,
     density: [i128; 2],
 }
 
@@ -78,7 +78,7 @@ struct Edge {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogSizes {
     pub record_bytes: u64,
-    /// The bytes in live spans, and in the spans of tiered logs.
+    /// The bytes in live extents, and in the extents of tiered logs.
     pub live_bytes: u64,
     pub tiered_bytes: u64,
 }
@@ -90,9 +90,9 @@ pub struct QuietLogs {
     /// The number and the size of each topic's logs.
     topics: SortedMap<TopicId, (u64, u64)>,
     edges: SortedMap<FileId, Edge>,
-    /// The starts of the spans that aren't live, and of the live spans.
+    /// The starts of the extents that aren't live, and of the live extents.
     starts: [SortedSet<(Address, TopicPartition)>; 2],
-    /// The end and the start of each span.
+    /// The end and the start of each extent.
     ends: SortedSet<((Address, Address), TopicPartition)>,
     /// `LogSummary::uncovered` of the logs that aren't in `Queue::Released`, and of the logs that are.
     uncovered: [SortedSet<(Address, TopicPartition)>; 2],
@@ -106,16 +106,16 @@ fn set_member<T: Ord>(set: &mut SortedSet<T>, item: T, is_member: bool) {
 impl QuietLogs {
     /// Adds a log whose batches are all durable. The ruler affects only estimates, and never which files are needed.
     pub fn add(&mut self, key: TopicPartition, summary: LogSummary, ruler: &Ruler<'_>) -> Counted {
-        let measure = |(span, _): &(Span, bool)| {
-            let (start, end) = (ruler.at(span.addresses.start), ruler.at(span.addresses.end));
-            let (first, last) = span.files().into_inner();
+        let measure = |(extent, _): &(Extent, bool)| {
+            let (start, end) = (ruler.at(extent.addresses.start), ruler.at(extent.addresses.end));
+            let (first, last) = extent.files().into_inner();
             let all = end.saturating_sub(start);
             match first == last {
                 true => [all, 0, all],
                 false => [ruler.at(first.end()) - start, end - ruler.at(last.at(0)), all],
             }
         };
-        let counted = Counted { lengths: summary.spans.iter().map(measure).collect(), summary };
+        let counted = Counted { lengths: summary.extents.iter().map(measure).collect(), summary };
         self.count(key, &counted, true);
         counted
     }
@@ -133,13 +133,13 @@ impl QuietLogs {
         if *logs == 0 {
             self.topics.remove(&key.topic);
         }
-        for ((span, is_live), lengths) in summary.spans.iter().zip(lengths) {
-            let Range { start, end } = span.addresses;
-            change(&mut self.sizes.live_bytes, u64::from(*is_live) * span.bytes());
-            change(&mut self.sizes.tiered_bytes, u64::from(*is_live && summary.is_tiered) * span.bytes());
+        for ((extent, is_live), lengths) in summary.extents.iter().zip(lengths) {
+            let Range { start, end } = extent.addresses;
+            change(&mut self.sizes.live_bytes, u64::from(*is_live) * extent.bytes());
+            change(&mut self.sizes.tiered_bytes, u64::from(*is_live && summary.is_tiered) * extent.bytes());
             set_member(&mut self.starts[usize::from(*is_live)], (start, key), adds);
             set_member(&mut self.ends, ((end, start), key), adds);
-            self.count_span(span, *is_live, *lengths, if adds { 1 } else { -1 });
+            self.count_extent(extent, *is_live, *lengths, if adds { 1 } else { -1 });
         }
         let has_released = summary.queues.iter().any(|(queue, _)| *queue == Queue::Released);
         for from in &summary.uncovered {
@@ -150,16 +150,18 @@ impl QuietLogs {
         }
     }
 
-    fn count_span(&mut self, span: &Span, is_live: bool, lengths: [u64; 3], sign: i128) {
-        let ((first, last), [in_first, in_last, all]) = (span.files().into_inner(), lengths.map(i128::from));
+    fn count_extent(&mut self, extent: &Extent, is_live: bool, lengths: [u64; 3], sign: i128) {
+        let ((first, last), [in_first, in_last, all]) =
+            (extent.files().into_inner(), lengths.map(i128::from));
         let (live, none) = (sign * i128::from(is_live), Edge::default());
-        let density = [span.bytes(), span.pieces].map(|it| live * (i128::from(it) * UNIT / all.max(1)));
+        let density =
+            [extent.bytes(), extent.fragments].map(|it| live * (i128::from(it) * UNIT / all.max(1)));
         let times = |factor: i128| density.map(|it| it * factor);
         self.change_edge(first, Edge { begun: live, contents: times(in_first), ..none });
         if first != last {
-            self.change_edge(first.next(), Edge { pins: sign, spans: live, density, ..none });
+            self.change_edge(first.next(), Edge { pins: sign, extents: live, density, ..none });
             self.change_edge(last, Edge { contents: times(in_last), density: times(-1), ..none });
-            self.change_edge(last.next(), Edge { pins: -sign, spans: -live, ..none });
+            self.change_edge(last.next(), Edge { pins: -sign, extents: -live, ..none });
         }
     }
 
@@ -171,7 +173,7 @@ impl QuietLogs {
         }
     }
 
-    /// The `survey` of the logs' spans. Its time depends only on the number of files.
+    /// The `survey` of the logs' extents. Its time depends only on the number of files.
     #[must_use]
     pub fn survey(&self, files: &[JournalFile]) -> Vec<FileUse> {
         let (mut edges, mut sum) = (self.edges.iter().peekable(), Edge::default());
@@ -182,37 +184,37 @@ impl QuietLogs {
                 own = if *id == file.id { *edge } else { own };
             }
             let [pinned, live] =
-                [(&self.starts[0], sum.pins), (&self.starts[1], sum.spans)].map(|(starts, earlier)| {
+                [(&self.starts[0], sum.pins), (&self.starts[1], sum.extents)].map(|(starts, earlier)| {
                     let first =
                         starts.range((file.id.at(0), FIRST_KEY)..).next().filter(|it| it.0.file == file.id);
                     if earlier > 0 { Some(0) } else { first.map(|it| it.0.position.min(file.end)) }
                 });
-            let [bytes, pieces] = [0, 1].map(|kind| {
+            let [bytes, fragments] = [0, 1].map(|kind| {
                 let units = own.contents[kind] + sum.density[kind] * i128::from(file.end);
-                u64::try_from((units + UNIT / 2) / UNIT).expect("only counted spans are removed")
+                u64::try_from((units + UNIT / 2) / UNIT).expect("only counted extents are removed")
             });
-            let spans = u32::try_from(own.begun + sum.spans).expect("a span ends after it has begun");
+            let extents = u32::try_from(own.begun + sum.extents).expect("an extent ends after it has begun");
             let pinned_from = pinned.into_iter().chain(live).min();
-            FileUse { bytes, pieces, spans, first: live.unwrap_or(u32::MAX), pinned_from }
+            FileUse { bytes, fragments, extents, first: live.unwrap_or(u32::MAX), pinned_from }
         };
         files.iter().map(use_of).collect()
     }
 
-    /// The live bytes of each file as one span, which `CopyPlanner` prices as neighbours that stay.
+    /// The live bytes of each file as one extent, which `CopyPlanner` prices as neighbours that stay.
     #[must_use]
     pub fn as_neighbours(&self, files: &[JournalFile]) -> Vec<Scattered> {
         let neighbour = |(file, used): (&JournalFile, FileUse)| Scattered {
             log: Scattered::STAYING,
             log_bytes: 0,
-            span: Span {
+            extent: Extent {
                 positions: 0..used.bytes,
                 addresses: file.id.at(used.first)..file.id.at(file.end),
-                pieces: used.pieces,
+                fragments: used.fragments,
             },
             demand: Demand::Possible,
             outlives_erasure: true,
         };
-        files.iter().zip(self.survey(files)).filter(|(_, used)| used.spans > 0).map(neighbour).collect()
+        files.iter().zip(self.survey(files)).filter(|(_, used)| used.extents > 0).map(neighbour).collect()
     }
 
     #[must_use]
@@ -253,7 +255,7 @@ impl QuietLogs {
         self.uncovered[0].range((end.chain().start(), FIRST_KEY)..(end, FIRST_KEY)).map(|it| it.1)
     }
 
-    /// The log of each span that overlaps a stretch of one chain.
+    /// The log of each extent that overlaps a stretch of one chain.
     pub fn overlapping(&self, Range { start, end }: Range<Address>) -> impl Iterator<Item = TopicPartition> {
         self.ends
             .range(((start, start), FIRST_KEY)..)
@@ -267,7 +269,7 @@ impl Edge {
     fn add(&mut self, other: &Edge) {
         self.begun += other.begun;
         self.pins += other.pins;
-        self.spans += other.spans;
+        self.extents += other.extents;
         for kind in 0..2 {
             self.contents[kind] += other.contents[kind];
             self.density[kind] += other.density[kind];
@@ -290,35 +292,40 @@ mod tests {
         JournalFile { id, state, end, freed: 0, bytes: 1000, erase_by_ms: None, others: None }
     }
 
-    fn any_span(random: &mut Random) -> (Span, bool) {
+    fn any_extent(random: &mut Random) -> (Extent, bool) {
         let mut below = |end: u64| random.next_u64() % end;
-        let chain = ChainId { lane: below(2) as u8, ..ChainId::default() };
+        let chain = ChainId { stream: below(2) as u8, ..ChainId::default() };
         let address = |tenths: u64| chain.file(tenths as u32 / 10).at(tenths as u32 % 10 * 100);
         let start = below(60);
         let addresses = address(start)..address(start + 1 + below(35));
-        (Span { positions: 0..below(5000), addresses, pieces: below(90) }, below(4) > 0)
+        (Extent { positions: 0..below(5000), addresses, fragments: below(90) }, below(4) > 0)
     }
 
     #[test]
-    fn the_totals_agree_with_a_survey_of_all_spans_and_return_to_nothing() {
+    fn the_totals_agree_with_a_survey_of_all_extents_and_return_to_nothing() {
         let mut random = Random::new(3);
         for _ in 0..100 {
             let ids =
-                (0..20).map(|it| ChainId { lane: it / 10, ..ChainId::default() }.file(u32::from(it % 10)));
+                (0..20).map(|it| ChainId { stream: it / 10, ..ChainId::default() }.file(u32::from(it % 10)));
             let files: Vec<_> = ids.filter(|_| !random.next_u64().is_multiple_of(8)).map(file).collect();
             let (mut quiet, mut logs) = (QuietLogs::default(), Vec::new());
             for key in (0..10).map(key) {
-                let spans = vec![any_span(&mut random), any_span(&mut random)];
-                let (uncovered, queues) = (vec![spans[0].0.addresses.start], vec![(Queue::Retention, 7)]);
-                let summary = LogSummary { size_bytes: 9, is_tiered: true, spans, uncovered, queues };
+                let extents = vec![any_extent(&mut random), any_extent(&mut random)];
+                let (uncovered, queues) = (vec![extents[0].0.addresses.start], vec![(Queue::Retention, 7)]);
+                let summary = LogSummary { size_bytes: 9, is_tiered: true, extents, uncovered, queues };
                 logs.push((key, quiet.add(key, summary, &Ruler::of(&files))));
             }
             while !logs.is_empty() {
-                let spans =
-                    logs.iter().flat_map(|(_, it)| &it.summary.spans).map(|(span, is_live)| (span, *is_live));
-                for ((file, all), it) in files.iter().zip(survey(&files, spans)).zip(quiet.survey(&files)) {
-                    assert_eq!((it.spans, it.first, it.pinned_from), (all.spans, all.first, all.pinned_from));
-                    assert!(it.bytes.abs_diff(all.bytes) <= 1 && it.pieces.abs_diff(all.pieces) <= 1);
+                let extents = logs
+                    .iter()
+                    .flat_map(|(_, it)| &it.summary.extents)
+                    .map(|(extent, is_live)| (extent, *is_live));
+                for ((file, all), it) in files.iter().zip(survey(&files, extents)).zip(quiet.survey(&files)) {
+                    assert_eq!(
+                        (it.extents, it.first, it.pinned_from),
+                        (all.extents, all.first, all.pinned_from)
+                    );
+                    assert!(it.bytes.abs_diff(all.bytes) <= 1 && it.fragments.abs_diff(all.fragments) <= 1);
                     let user = quiet.overlapping(file.id.at(0)..file.id.end()).next();
                     assert_eq!(user.is_some(), all.pinned_from.is_some());
                 }
@@ -331,7 +338,7 @@ mod tests {
 
     #[test]
     fn quiet_logs_get_their_checkpoints_at_the_same_time_as_other_logs() {
-        let limits = Limits { replay_pieces: 10_000, ..Limits::new(1 << 30, 1 << 20, 1 << 40) };
+        let limits = Limits { replay_fragments: 10_000, ..Limits::new(1 << 30, 1 << 20, 1 << 40) };
         let (mut plain, mut queued) = (CheckpointPlanner::default(), CheckpointPlanner::default());
         let mut logs: Vec<(u64, u64)> = (0..300).map(|log| (log, log)).collect();
         for appended in (300..12_000).step_by(170) {

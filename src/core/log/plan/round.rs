@@ -26,8 +26,8 @@ pub enum Source {
     Cache,
     /// The whole stretch is read first.
     Pass,
-    /// Each log reads its own pieces.
-    Pieces,
+    /// Each log reads its own fragments.
+    Fragments,
 }
 
 /// A stretch of one chain whose live bytes are sorted.

@@ -91,18 +91,18 @@ pub struct Situation {
     pub tiered_bytes: u64,
 }
 
-/// The open lanes, and the bytes that their files can still take.
+/// The open streams, and the bytes that their files can still take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
-    lanes: u64,
+    streams: u64,
     bytes: u64,
 }
 
 impl Room {
-    /// Adds up the unused bytes of each open lane. A lane counts with at most one file, because its room serves no other lane.
-    pub fn of(limits: &Limits, lanes: impl IntoIterator<Item = u64>) -> Self {
-        lanes.into_iter().fold(Room::default(), |sum, bytes| Room {
-            lanes: sum.lanes + 1,
+    /// Adds up the unused bytes of each open stream. A stream counts with at most one file, because its room serves no other stream.
+    pub fn of(limits: &Limits, streams: impl IntoIterator<Item = u64>) -> Self {
+        streams.into_iter().fold(Room::default(), |sum, bytes| Room {
+            streams: sum.streams + 1,
             bytes: sum.bytes + bytes.min(limits.file_bytes),
         })
     }
@@ -126,7 +126,7 @@ pub struct SpacePlan {
     pub deallocate: Vec<Range<Address>>,
     /// The chains whose open file is to be closed, so that it can be freed.
     pub close: Vec<ChainId>,
-    /// The logs need a checkpoint if a restart would replay their pieces from below one of these addresses, in its chain.
+    /// The logs need a checkpoint if a restart would replay their fragments from below one of these addresses, in its chain.
     pub cover: Vec<Address>,
     pub round: Option<Round>,
     /// The time between two checkpoints that only free sorted bytes.
@@ -176,7 +176,7 @@ impl Used<'_> {
     }
 
     fn is_live(self) -> bool {
-        self.used.spans > 0
+        self.used.extents > 0
     }
 
     fn is_sparse(self) -> bool {
@@ -224,7 +224,7 @@ struct Dead {
     lasting: u64,
     reclaimable: u64,
     sparse: u64,
-    /// The most spans in one file, which stands for the number of logs that a round visits.
+    /// The most extents in one file, which stands for the number of logs that a round visits.
     logs: u32,
 }
 
@@ -241,7 +241,7 @@ impl Dead {
             lasting,
             reclaimable: sum(|it| it.is_reclaimable()).min(lasting),
             sparse: sum(|it| it.is_sparse()).min(lasting),
-            logs: all.iter().map(|it| it.used.spans).max().unwrap_or(0),
+            logs: all.iter().map(|it| it.used.extents).max().unwrap_or(0),
         }
     }
 
@@ -382,9 +382,9 @@ impl SpacePlanner {
             (self.held_since, self.needs_spare_files) = (None, false);
             return;
         }
-        let left = (now.free_bytes + now.room.bytes).saturating_sub(limits.reserved_bytes(now.room.lanes));
-        // A lane prepares up to two files ahead. They have to fit twice before that begins again, or they would come and go.
-        let ahead = 2 * now.room.lanes * limits.file_bytes;
+        let left = (now.free_bytes + now.room.bytes).saturating_sub(limits.reserved_bytes(now.room.streams));
+        // A stream prepares up to two files ahead. They have to fit twice before that begins again, or they would come and go.
+        let ahead = 2 * now.room.streams * limits.file_bytes;
         plan.needs_spare_files = left <= ahead * if self.needs_spare_files { 2 } else { 1 };
         self.needs_spare_files = plan.needs_spare_files;
         self.held_since = (left == 0).then(|| self.held_since.unwrap_or(now.now));
@@ -395,7 +395,7 @@ impl SpacePlanner {
 
     fn note_space(&mut self, limits: &Limits, now: &Situation) {
         let written = FILL_SECONDS * now.traffic.written_bytes_per_second / u64::from(now.shards.max(1));
-        if now.has_stalled_logs || now.free_bytes < limits.reserved_bytes(now.room.lanes) + written {
+        if now.has_stalled_logs || now.free_bytes < limits.reserved_bytes(now.room.streams) + written {
             self.urgent_until = now.now + URGENT_MIN;
         }
     }
@@ -483,7 +483,7 @@ impl SpacePlan {
         }
         if now.may_sort && now.sorts_for_reads && !now.is_nearly_full {
             let steady =
-                now.free_bytes.saturating_sub(limits.reserved_bytes(now.room.lanes) + dead.leaving) / 4;
+                now.free_bytes.saturating_sub(limits.reserved_bytes(now.room.streams) + dead.leaving) / 4;
             self.copy_bytes_max = CopyRoom {
                 steady,
                 spare: if bounds.exceed(3) { 0 } else { steady.min(bounds.room() / 4 * 3) },
@@ -551,8 +551,8 @@ fn round_from(
     belongs: &dyn Fn(&Used<'_>) -> bool,
 ) -> Round {
     let Used { file, used } = files[0];
-    assert!(used.spans > 0, "a round begins with live bytes");
-    let (start, logs) = (file.id.at(used.first), u64::from(used.spans));
+    assert!(used.extents > 0, "a round begins with live bytes");
+    let (start, logs) = (file.id.at(used.first), u64::from(used.extents));
     let (length, bytes) = (u64::from(file.end.saturating_sub(used.first)).max(1), used.bytes.max(1));
     // Sorting needs space before it frees any.
     let room = (now.free_bytes / 2).max(ROUND_BYTES_MIN);
@@ -566,11 +566,11 @@ fn round_from(
     // A pass also reads the dead bytes, and visits each log more often, because its stretch has to fit into the cache.
     let visits = logs * (OPERATIONS_PER_LOG + u64::from(frees_at_once) * u64::from(CHECKPOINT_OPERATIONS));
     let for_passes = length.div_ceil(OPERATION_BYTES) + length * visits / limits.pass_bytes();
-    let for_pieces = used.pieces + visits.min(visits * bytes / (logs * BYTES_PER_LOG));
-    let (source, length_max, bytes_max) = match for_passes < for_pieces {
+    let for_fragments = used.fragments + visits.min(visits * bytes / (logs * BYTES_PER_LOG));
+    let (source, length_max, bytes_max) = match for_passes < for_fragments {
         true => (Source::Pass, limits.pass_bytes(), room),
         false => (
-            Source::Pieces,
+            Source::Fragments,
             u64::MAX,
             room.min(if now.is_last { LAST_BYTES_MAX } else { logs * BYTES_PER_LOG }),
         ),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::journal::{ChainId, FileId};
-use crate::layout::{Extent, Layout, Span};
+use crate::layout::{Extent, Layout, Location};
 use ringlog_base::random::Random;
 use ringlog_base::{SortedMap, TopicId};
 use ringlog_seeds::Seeds;
@@ -14,8 +14,8 @@ fn limits() -> Limits {
     Limits::new(u64::MAX, 64 << 20, 1 << 40)
 }
 
-fn id(lane: u8, number: u32) -> FileId {
-    ChainId { run: 1, shard: 0, lane }.file(number)
+fn id(stream: u8, number: u32) -> FileId {
+    ChainId { run: 1, shard: 0, stream }.file(number)
 }
 
 fn file(id: FileId, end: u32) -> JournalFile {
@@ -42,12 +42,14 @@ fn limits_follow_the_smallest_of_the_settings_and_the_disk() {
     assert_eq!(Limits::new(8 * MIB, 0, 1 << 40).new_file_bytes(1 << 44), 2 * MIB);
 }
 
-/// What `survey` should say of one file, found span by span.
-fn use_of(file: &JournalFile, files: &[JournalFile], spans: &[(Span, bool)]) -> FileUse {
-    let (mut it, mut bytes, mut pieces) = (FileUse { first: u32::MAX, ..FileUse::default() }, 0.0, 0.0);
-    for (span, is_live) in spans.iter().filter(|(span, _)| span.overlaps(&(file.id.at(0)..file.id.end()))) {
+/// What `survey` should say of one file, found extent by extent.
+fn use_of(file: &JournalFile, files: &[JournalFile], extents: &[(Extent, bool)]) -> FileUse {
+    let (mut it, mut bytes, mut fragments) = (FileUse { first: u32::MAX, ..FileUse::default() }, 0.0, 0.0);
+    for (extent, is_live) in
+        extents.iter().filter(|(extent, _)| extent.overlaps(&(file.id.at(0)..file.id.end())))
+    {
         let within = |file: &JournalFile| {
-            [span.addresses.start, span.addresses.end]
+            [extent.addresses.start, extent.addresses.end]
                 .map(|at| at.clamp(file.id.at(0), file.id.at(file.end)).position)
         };
         let ([from, to], length) =
@@ -55,23 +57,24 @@ fn use_of(file: &JournalFile, files: &[JournalFile], spans: &[(Span, bool)]) -> 
         it.pinned_from = Some(it.pinned_from.unwrap_or(from).min(from));
         if *is_live {
             let share = f64::from(to - from) / f64::from(length.max(1));
-            (bytes, pieces) = (bytes + span.bytes() as f64 * share, pieces + span.pieces as f64 * share);
-            (it.spans, it.first) = (it.spans + 1, it.first.min(from));
+            (bytes, fragments) =
+                (bytes + extent.bytes() as f64 * share, fragments + extent.fragments as f64 * share);
+            (it.extents, it.first) = (it.extents + 1, it.first.min(from));
         }
     }
-    FileUse { bytes: bytes as u64, pieces: pieces as u64, ..it }
+    FileUse { bytes: bytes as u64, fragments: fragments as u64, ..it }
 }
 
 #[test]
-fn a_survey_agrees_with_looking_at_each_span_for_each_file() {
+fn a_survey_agrees_with_looking_at_each_extent_for_each_file() {
     Seeds::new(300, 20_000).run(|seed| {
         let random = &mut Random::new(seed);
         let mut below = |bound| random.below(bound) as u32;
-        // Some files are gone, and some spans end at the very start of a file, or after its end.
-        let ids = (0..2).flat_map(|lane| (0..8).map(move |number| id(lane, number)));
+        // Some files are gone, and some extents end at the very start of a file, or after its end.
+        let ids = (0..2).flat_map(|stream| (0..8).map(move |number| id(stream, number)));
         let mut files: Vec<_> = ids.map(|id| file(id, 600 + below(400))).collect();
         files.retain(|_| below(5) > 0);
-        let mut spans = Vec::new();
+        let mut extents = Vec::new();
         for _ in 0..below(12) {
             let (first, length) = (id(below(2) as u8, below(8)), below(4));
             let start = first.at(below(2) * below(500));
@@ -79,56 +82,65 @@ fn a_survey_agrees_with_looking_at_each_span_for_each_file() {
                 .chain
                 .file(first.number + length)
                 .at([0, 500 + below(100), u32::MAX][below(3) as usize]);
-            let span =
-                Span { positions: 0..below(9000).into(), addresses: start..end, pieces: below(900).into() };
-            spans.extend((start < end).then_some((span, below(4) > 0)));
+            let extent = Extent {
+                positions: 0..below(9000).into(),
+                addresses: start..end,
+                fragments: below(900).into(),
+            };
+            extents.extend((start < end).then_some((extent, below(4) > 0)));
         }
         for (file, found) in
-            files.iter().zip(survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live))))
+            files.iter().zip(survey(&files, extents.iter().map(|(extent, is_live)| (extent, *is_live))))
         {
-            let expected = use_of(file, &files, &spans);
-            assert_eq!(found, FileUse { bytes: found.bytes, pieces: found.pieces, ..expected });
-            assert!(found.bytes.abs_diff(expected.bytes) <= 1 && found.pieces.abs_diff(expected.pieces) <= 1);
+            let expected = use_of(file, &files, &extents);
+            assert_eq!(found, FileUse { bytes: found.bytes, fragments: found.fragments, ..expected });
+            assert!(
+                found.bytes.abs_diff(expected.bytes) <= 1
+                    && found.fragments.abs_diff(expected.fragments) <= 1
+            );
         }
     });
 }
 
 /// Fills 64 files with batches of 32 KiB. `percent` gives the chance that a batch belongs to the observed segment. Returns
-/// the segment's number of spans, and the percentage of its bytes that a survey assigns to wrong files.
+/// the segment's number of extents, and the percentage of its bytes that a survey assigns to wrong files.
 fn survey_traffic(random: &mut Random, percent: impl Fn(u32) -> u64) -> (usize, u64) {
     let (mut layout, mut density, mut truth, len) =
         (Layout::new(0), Density::default(), [0; 64], FILE_BYTES / 1024);
     for batch in (0..64 * 1024).filter(|batch| random.chance(percent(*batch))) {
         let is_new = density.has_changed(&layout, len.into(), (batch * len).into(), FILE_BYTES.into());
-        layout
-            .push_beyond(Extent { address: id(0, batch / 1024).at(batch % 1024 * len), len, crc: 0 }, |_| {
-                !is_new
-            });
+        layout.push_beyond(
+            Location { address: id(0, batch / 1024).at(batch % 1024 * len), len, crc: 0 },
+            |_| !is_new,
+        );
         truth[batch as usize / 1024] += u64::from(len);
     }
     let files = Vec::from_iter((0..64).map(|number| file(id(0, number), FILE_BYTES)));
-    let uses = survey(&files, layout.spans().iter().map(|span| (span, true)));
+    let uses = survey(&files, layout.extents().iter().map(|extent| (extent, true)));
     let misplaced: u64 = uses.iter().zip(truth).map(|(used, bytes)| used.bytes.saturating_sub(bytes)).sum();
-    (layout.spans().len(), misplaced * 100 / layout.end())
+    (layout.extents().len(), misplaced * 100 / layout.end())
 }
 
 #[test]
-fn spans_follow_changes_of_the_traffic_and_stay_few() {
+fn extents_follow_changes_of_the_traffic_and_stay_few() {
     Seeds::new(2, 100).run(|seed| {
         let random = &mut Random::new(seed);
         for shares in [[50, 50, 50, 50], [100, 100, 1, 1], [1, 1, 1, 100], [90, 0, 0, 90], [10, 80, 5, 40]] {
-            let (spans, misplaced) = survey_traffic(random, |batch| shares[batch as usize >> 14]);
-            assert!(spans <= 10 && misplaced <= 10, "{shares:?}: {spans} spans, {misplaced} % misplaced");
+            let (extents, misplaced) = survey_traffic(random, |batch| shares[batch as usize >> 14]);
+            assert!(
+                extents <= 10 && misplaced <= 10,
+                "{shares:?}: {extents} extents, {misplaced} % misplaced"
+            );
         }
         for period in [50, 200, 1000, 3000] {
-            let (spans, _) = survey_traffic(random, |batch| [100, 1][(batch / period % 2) as usize]);
-            assert!(spans <= 30, "bursts of {period} batches cause {spans} spans");
+            let (extents, _) = survey_traffic(random, |batch| [100, 1][(batch / period % 2) as usize]);
+            assert!(extents <= 30, "bursts of {period} batches cause {extents} extents");
         }
     });
 }
 
 #[test]
-fn an_uneven_span_causes_no_dead_bytes() {
+fn an_uneven_extent_causes_no_dead_bytes() {
     let found = plan(busy(100 * MIB), &files_with(&[[50; 20], [150; 20]].concat()));
     assert_eq!((found.space.dead_bytes, found.round), (0, None));
 }
@@ -138,9 +150,9 @@ fn stored_deadlines_are_never_later_and_are_exact_while_they_fit() {
     Seeds::new(40, 2000).run(|seed| {
         let random = &mut Random::new(seed);
         // The largest numbers take the most space.
-        let chain = |lane| ChainId { run: u32::MAX, shard: u16::MAX, lane };
+        let chain = |stream| ChainId { run: u32::MAX, shard: u16::MAX, stream };
         let all =
-            (200..203).flat_map(|lane| (1..200).map(move |back| chain(lane).file(u32::MAX - 200 + back)));
+            (200..203).flat_map(|stream| (1..200).map(move |back| chain(stream).file(u32::MAX - 200 + back)));
         let percent = [10, 90][seed as usize % 2];
         let deadline = |id| random.chance(percent).then(|| (id, i64::MAX - random.below(5).cast_signed()));
         let deadlines: Vec<(FileId, i64)> = all.clone().filter_map(deadline).collect();
@@ -158,7 +170,8 @@ fn stored_deadlines_are_never_later_and_are_exact_while_they_fit() {
 
 #[test]
 fn logs_that_fill_together_take_turns_for_their_checkpoints() {
-    let (limits, mut planner) = (Limits { replay_pieces: 10_000, ..limits() }, CheckpointPlanner::default());
+    let (limits, mut planner) =
+        (Limits { replay_fragments: 10_000, ..limits() }, CheckpointPlanner::default());
     let (mut firsts, mut count) = ([0; 100], 0);
     for appended in (100..=70_000).step_by(100) {
         let due = planner.due(&limits, appended, firsts.into_iter().zip(0..).collect::<Vec<(u64, usize)>>());
@@ -171,8 +184,8 @@ fn logs_that_fill_together_take_turns_for_their_checkpoints() {
     assert_eq!(planner.due(&limits, 70_000, vec![(60_500, 1), (69_000, 2), (0, 3)]), [3, 1], "overdue");
 }
 
-/// The lanes of topics after a second in which each has had this many MiB, with this retention in seconds.
-fn lanes<const N: usize>(planner: &mut LanePlanner, second: u64, topics: [(u64, i64); N]) -> [u8; N] {
+/// The streams of topics after a second in which each has had this many MiB, with this retention in seconds.
+fn streams<const N: usize>(planner: &mut StreamPlanner, second: u64, topics: [(u64, i64); N]) -> [u8; N] {
     let logs = |(mib, seconds): (u64, i64)| TopicLogs {
         logs: 1,
         appended_bytes: mib * MIB,
@@ -182,36 +195,36 @@ fn lanes<const N: usize>(planner: &mut LanePlanner, second: u64, topics: [(u64, 
     let ids: [TopicId; N] = std::array::from_fn(|index| TopicId([index as u8; 16]));
     let topics = ids.into_iter().zip(topics.map(logs)).collect();
     planner.observe(Duration::from_secs(second), Duration::from_secs(1), &limits(), &topics);
-    ids.map(|id| planner.lane_of(id))
+    ids.map(|id| planner.stream_of(id))
 }
 
 #[test]
-fn similar_lifetimes_share_a_lane_for_as_long_as_they_have_traffic() {
-    let planner = &mut LanePlanner::default();
-    assert_eq!(lanes(planner, 1, [(50, 60), (0, 70), (10, 600), (1, 6000)]), [1, 1, 2, 0]);
+fn similar_lifetimes_share_a_stream_for_as_long_as_they_have_traffic() {
+    let planner = &mut StreamPlanner::default();
+    assert_eq!(streams(planner, 1, [(50, 60), (0, 70), (10, 600), (1, 6000)]), [1, 1, 2, 0]);
     assert_eq!(
-        lanes(planner, 2, [(50, 60), (0, 100), (10, 600), (0, 100)]),
+        streams(planner, 2, [(50, 60), (0, 100), (10, 600), (0, 100)]),
         [1, 1, 2, 0],
         "only members stay"
     );
     let later =
-        (3..40).map(|second| lanes(planner, second, [(50, 60), (0, 200), (0, 600)])).collect::<Vec<_>>();
+        (3..40).map(|second| streams(planner, second, [(50, 60), (0, 200), (0, 600)])).collect::<Vec<_>>();
     assert_eq!((later[9], later[36], planner.is_open(2)), ([1, 0, 2], [1, 0, 0], false));
 }
 
 #[test]
-fn the_longest_lives_get_the_lanes_unless_others_have_much_more_traffic() {
-    let lanes = |rates: [u64; 5]| {
+fn the_longest_lives_get_the_streams_unless_others_have_much_more_traffic() {
+    let streams = |rates: [u64; 5]| {
         let topics: [_; 5] = std::array::from_fn(|index| (rates[index], 10 << (2 * index)));
-        lanes(&mut LanePlanner::default(), 1, topics)
+        streams(&mut StreamPlanner::default(), 1, topics)
     };
-    assert_eq!(lanes([12, 11, 10, 9, 8]), [0, 0, 3, 2, 1]);
-    assert_eq!(lanes([50, 50, 3, 3, 3]), [2, 1, 0, 0, 3]);
+    assert_eq!(streams([12, 11, 10, 9, 8]), [0, 0, 3, 2, 1]);
+    assert_eq!(streams([50, 50, 3, 3, 3]), [2, 1, 0, 0, 3]);
 }
 
 #[test]
-fn a_compacted_topic_never_joins_the_lane_of_other_topics() {
-    for (bytes, lanes) in [(1000, [1, 0]), (10 * MIB, [1, 2])] {
+fn a_compacted_topic_never_joins_the_stream_of_other_topics() {
+    for (bytes, streams) in [(1000, [1, 0]), (10 * MIB, [1, 2])] {
         let bulk = TopicLogs {
             logs: 1,
             appended_bytes: 50 * MIB,
@@ -221,9 +234,9 @@ fn a_compacted_topic_never_joins_the_lane_of_other_topics() {
         let compacted =
             TopicLogs { appended_bytes: bytes, compacted_segment: Some((1 << 40, 60_000)), ..bulk };
         let (mut planner, ids, second) =
-            (LanePlanner::default(), [0, 1].map(|it| TopicId([it; 16])), Duration::from_secs(1));
+            (StreamPlanner::default(), [0, 1].map(|it| TopicId([it; 16])), Duration::from_secs(1));
         planner.observe(second, second, &limits(), &ids.into_iter().zip([bulk, compacted]).collect());
-        assert_eq!(ids.map(|id| planner.lane_of(id)), lanes);
+        assert_eq!(ids.map(|id| planner.stream_of(id)), streams);
     }
 }
 
@@ -245,7 +258,7 @@ fn sorted_logs_take_turns_for_their_checkpoints_unless_space_is_needed() {
 fn light_traffic_to_thousands_of_logs_causes_few_rounds() {
     let traffic = Traffic { has_spare_time: true, ..Traffic::default() };
     let (mut planner, (mut files, mut uses)) = (SpacePlanner::default(), files_with(&[25; 40]));
-    uses.iter_mut().for_each(|used| used.spans = 3000);
+    uses.iter_mut().for_each(|used| used.extents = 3000);
     let rounds = [(0, None), (10, None), (20, Some(5000)), (700, Some(6000)), (800, Some(6000))].map(
         |(second, deadline)| {
             files[7].erase_by_ms = deadline;
@@ -265,7 +278,7 @@ fn light_traffic_to_thousands_of_logs_causes_few_rounds() {
 fn files_with(percents: &[u64]) -> (Vec<JournalFile>, Vec<FileUse>) {
     let used = |percent: &u64| match u64::from(FILE_BYTES) * percent / 100 {
         0 => FileUse { first: u32::MAX, ..FileUse::default() },
-        bytes => FileUse { bytes, pieces: bytes >> 14, spans: 1, first: 0, pinned_from: Some(0) },
+        bytes => FileUse { bytes, fragments: bytes >> 14, extents: 1, first: 0, pinned_from: Some(0) },
     };
     (
         (0..percents.len() as u32).map(|number| file(id(0, number), FILE_BYTES)).collect(),
@@ -342,7 +355,7 @@ fn a_full_disk_frees_deleted_records_from_any_file_and_copies_no_other_file() {
 }
 
 #[test]
-fn appends_leave_a_file_for_each_lane_and_wait_only_for_a_while() {
+fn appends_leave_a_file_for_each_stream_and_wait_only_for_a_while() {
     let (mut planner, (files, uses)) = (SpacePlanner::default(), files_with(&[50; 100]));
     let admitted = [(0, 140), (1, 120), (10, 120), (11, 120), (12, 140), (13, 120)].map(|(second, free)| {
         let (now, room) = (Duration::from_secs(second), Room::of(&limits(), [MIB, 0, MIB]));

@@ -89,13 +89,13 @@ impl SpareTime {
         // Optional work that has filled the disk makes a pause, which doesn't acquit it.
         self.stalled_windows =
             if is_to_blame || has_paused { self.stalled_windows + u32::from(is_to_blame) } else { 0 };
-        let (patience, least) = match self.ceiling > FIRST_CEILING {
+        let (timeout, least) = match self.ceiling > FIRST_CEILING {
             true => (STALLED_WINDOWS, FIRST_CEILING),
             false => (STALLED_WINDOWS_BELOW, CEILING_MIN),
         };
         // Only commits reveal a stall. Readers just get slower, so the ceiling doesn't rise beside them.
         let is_watched = window.shards > 0 && window.read_bytes_per_second <= total / STEADY_SHARE;
-        if self.stalled_windows >= patience {
+        if self.stalled_windows >= timeout {
             self.ceiling = (total.min(self.ceiling) * CEILING_PERCENT / 100).max(least);
             (self.rest, self.next_rest) = (self.next_rest, (self.next_rest * 2).min(REST_WINDOWS_MAX));
             // Producers that wait for their responses have slowed down. Only a pause shows how much they need.

@@ -1,4 +1,4 @@
-//! Reads the entries of the journal that checkpoints may not cover, and the pieces of logs anywhere in the journal
+//! Reads the entries of the journal that checkpoints may not cover, and the fragments of logs anywhere in the journal
 //! (`docs/internals/design/journal.md`).
 
 use super::directory::list_folder;
@@ -10,7 +10,7 @@ use ringlog_log::journal::{
     Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, FoundEntry, JournalHead, JournalName,
     JournaledLog, MANIFEST_FILE_NAMES, Manifest, Survey,
 };
-use ringlog_log::layout::Extent;
+use ringlog_log::layout::Location;
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
@@ -74,7 +74,7 @@ impl Journal {
         self.dir.join(name.to_string())
     }
 
-    /// The pieces of a log that its checkpoint may not cover.
+    /// The fragments of a log that its checkpoint may not cover.
     pub(super) fn of(&self, key: TopicPartition) -> Option<&JournaledLog> {
         self.logs.get(&key)
     }
@@ -167,7 +167,7 @@ impl Journal {
         ChainHead { oldest, durable: oldest, ..ChainHead::empty(chain, 0) }
     }
 
-    /// Adds the pieces of a chain to their logs, and reports its damage.
+    /// Adds the fragments of a chain to their logs, and reports its damage.
     fn survey(
         &mut self,
         head: ChainHead,
@@ -244,8 +244,8 @@ impl Journal {
         }
     }
 
-    /// Reads a piece, without checking its CRC.
-    pub(super) fn read_piece(&self, Extent { address, len, .. }: Extent) -> io::Result<Vec<u8>> {
+    /// Reads a fragment, without checking its CRC.
+    pub(super) fn read_fragment(&self, Location { address, len, .. }: Location) -> io::Result<Vec<u8>> {
         let file = match self.open.take() {
             Some((id, file)) if id == address.file => file,
             _ => File::open(self.path(JournalName::Data(address.file)))?,

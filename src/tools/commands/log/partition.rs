@@ -5,7 +5,7 @@
 
 use super::directory::list_folder;
 use super::journal::{Journal, read_at};
-use super::source::{Extents, Source};
+use super::source::{Locations, Source};
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, FRAME_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint};
@@ -114,7 +114,7 @@ impl<'a> LogReader<'a> {
             let size = segment.position.saturating_sub(FIRST_BATCH);
             self.facts.segments += 1;
             self.facts.bytes += size;
-            self.facts.journal_bytes += segment.source.extents.journal_bytes(0..segment.position);
+            self.facts.journal_bytes += segment.source.locations.journal_bytes(0..segment.position);
             self.facts.problems.extend(segment.source.problems());
             self.facts.end = self.facts.end.max(segment.scan.next_offset);
             if !goes_on {
@@ -144,19 +144,19 @@ impl<'a> LogReader<'a> {
         let is_plain = name.next_offset.is_none();
         let journaled = self.journaled.iter().find(|it| is_plain && it.header.base_offset == base);
         let stored = self.checkpoint.segment(base).filter(|_| is_plain);
-        let (known, pieces) = (stored.map(|it| it.info), journaled.map_or(&[][..], |it| &it.pieces));
-        let extents = Extents::new(
+        let (known, fragments) = (stored.map(|it| it.info), journaled.map_or(&[][..], |it| &it.fragments));
+        let locations = Locations::new(
             self.dir.join(SegmentName::index_file_name(base)),
             PageId { partition: self.key, base_offset: base, number: 0 },
             stored.map_or(&StoredLayout::default(), |it| &it.layout),
-            pieces,
+            fragments,
         );
-        let known_end = pieces.last().map(|last| last.end()).or(known.map(|known| known.end));
+        let known_end = fragments.last().map(|last| last.end()).or(known.map(|known| known.end));
         let file = File::open(&path).ok();
         let header =
             file.as_ref().and_then(|file| SegmentHeader::decode(&read_at(file, 0, SEGMENT_HEADER_BYTES)?));
         let header = header.filter(|header| (header.partition, header.base_offset) == (self.key, base));
-        let needs_file = known_end.is_none_or(|end| extents.journal_bytes(0..end) + FIRST_BATCH < end);
+        let needs_file = known_end.is_none_or(|end| locations.journal_bytes(0..end) + FIRST_BATCH < end);
         if header.is_none() && needs_file && self.durable > base {
             let problem = format!("{}: the file is missing, or its header is damaged", path.display());
             self.facts.problems.push(problem);
@@ -174,7 +174,7 @@ impl<'a> LogReader<'a> {
         let said = said.into_iter().chain([known.map(|it| it.has_offset_gaps)]).max().flatten();
         let has_offset_gaps = !is_plain || said.unwrap_or(true);
         SegmentScan {
-            source: Source::new(self.journal, file, extents, end),
+            source: Source::new(self.journal, file, locations, end),
             scan: Scan {
                 next_offset,
                 epoch: LeaderEpoch(-1),
@@ -209,7 +209,7 @@ impl<'a> LogReader<'a> {
             }
             let found = segment.skip_damage(durable);
             let upto = found.unwrap_or(durable);
-            let is_journaled = segment.source.extents.journal_bytes(position..position + 1) > 0;
+            let is_journaled = segment.source.locations.journal_bytes(position..position + 1) > 0;
             let in_journal = if is_journaled { " (in the journal)" } else { "" };
             let place = format!("byte {position} of {}{in_journal}", segment.path.display());
             self.facts

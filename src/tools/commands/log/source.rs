@@ -4,8 +4,8 @@
 use super::journal::{Journal, read_at};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_log::journal::{FileId, JournalName, JournaledPiece};
-use ringlog_log::layout::{Extent, IndexEntry, PAGE_BYTES, Page, PageId, StoredLayout};
+use ringlog_log::journal::{FileId, JournalName, JournaledFragment};
+use ringlog_log::layout::{IndexEntry, Location, PAGE_BYTES, Page, PageId, StoredLayout};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -16,8 +16,8 @@ use std::path::PathBuf;
 /// Minimum size of a read.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// The extents of a segment, in the order of their positions.
-pub(super) struct Extents {
+/// The locations of a segment, in the order of their positions.
+pub(super) struct Locations {
     path: PathBuf,
     file: Option<File>,
     /// The next page, and the number of pages.
@@ -26,23 +26,23 @@ pub(super) struct Extents {
     /// The positions at which the pages so far end, and at which all pages end.
     loaded_end: u64,
     paged_end: u64,
-    /// The extents of the pages so far, and those that follow all pages, each with its position.
-    loaded: VecDeque<(u64, Extent)>,
-    unpaged: Vec<(u64, Extent)>,
+    /// The locations of the pages so far, and those that follow all pages, each with its position.
+    loaded: VecDeque<(u64, Location)>,
+    unpaged: Vec<(u64, Location)>,
     /// The positions of the bytes that are in the journal.
-    spans: Vec<Range<u64>>,
+    extents: Vec<Range<u64>>,
     damaged_pages: u32,
 }
 
-impl Extents {
-    /// `first` is the first page of the index file at `path`. `pieces` are those that follow the checkpoint.
+impl Locations {
+    /// `first` is the first page of the index file at `path`. `fragments` are those that follow the checkpoint.
     pub(super) fn new(
         path: PathBuf,
         first: PageId,
         layout: &StoredLayout,
-        pieces: &[JournaledPiece],
+        fragments: &[JournaledFragment],
     ) -> Self {
-        let mut extents = Extents {
+        let mut locations = Locations {
             file: File::open(&path).ok(),
             path,
             page: first,
@@ -51,39 +51,41 @@ impl Extents {
             paged_end: layout.paged_end,
             loaded: VecDeque::new(),
             unpaged: Vec::new(),
-            spans: layout.spans.iter().map(|span| span.positions.clone()).collect(),
+            extents: layout.extents.iter().map(|extent| extent.positions.clone()).collect(),
             damaged_pages: 0,
         };
-        extents.unpaged = extents.in_spans(&layout.entries);
-        for piece in pieces {
-            extents.unpaged.push((piece.position, piece.extent));
-            match extents.spans.last_mut().filter(|last| last.end == piece.position) {
-                Some(last) => last.end = piece.end(),
-                None => extents.spans.push(piece.position..piece.end()),
+        locations.unpaged = locations.in_extents(&layout.entries);
+        for fragment in fragments {
+            locations.unpaged.push((fragment.position, fragment.location));
+            match locations.extents.last_mut().filter(|last| last.end == fragment.position) {
+                Some(last) => last.end = fragment.end(),
+                None => locations.extents.push(fragment.position..fragment.end()),
             }
         }
-        extents
+        locations
     }
 
     /// The parts of a range that are in the journal.
-    fn spans_in(&self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-        let spans = self.spans[self.spans.partition_point(|span| span.end <= range.start)..].iter();
-        spans.map(move |it| it.start.max(range.start)..it.end.min(range.end)).take_while(|it| !it.is_empty())
+    fn extents_in(&self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let extents = self.extents[self.extents.partition_point(|extent| extent.end <= range.start)..].iter();
+        extents
+            .map(move |it| it.start.max(range.start)..it.end.min(range.end))
+            .take_while(|it| !it.is_empty())
     }
 
     /// The number of bytes in a range that are in the journal.
     pub(super) fn journal_bytes(&self, range: Range<u64>) -> u64 {
-        self.spans_in(range).map(|span| span.end - span.start).sum()
+        self.extents_in(range).map(|extent| extent.end - extent.start).sum()
     }
 
-    /// An index keeps the extents of bytes that were copied to the segment's file, and their journal files may be gone.
-    fn in_spans(&self, entries: &[IndexEntry]) -> Vec<(u64, Extent)> {
+    /// An index keeps the locations of bytes that were copied to the segment's file, and their journal files may be gone.
+    fn in_extents(&self, entries: &[IndexEntry]) -> Vec<(u64, Location)> {
         let counting = entries.iter().filter(|it| self.journal_bytes(it.position..it.end()) > 0);
-        counting.filter_map(|it| Some((it.position, it.extent?))).collect()
+        counting.filter_map(|it| Some((it.position, it.location?))).collect()
     }
 
-    /// The extents that have bytes in a range. No later call may ask for a range that begins earlier.
-    fn within(&mut self, range: Range<u64>) -> Vec<(u64, Extent)> {
+    /// The locations that have bytes in a range. No later call may ask for a range that begins earlier.
+    fn within(&mut self, range: Range<u64>) -> Vec<(u64, Location)> {
         loop {
             while self.loaded.pop_front_if(|(at, it)| *at + u64::from(it.len) <= range.start).is_some() {}
             if self.page.number == self.pages || self.loaded_end >= range.end || range.start >= self.paged_end
@@ -109,7 +111,7 @@ impl Extents {
         let fits = |page: &Page| page.entries[0].position >= self.loaded_end && page.end <= self.paged_end;
         match page.filter(fits) {
             Some(page) => {
-                self.loaded.extend(self.in_spans(&page.entries));
+                self.loaded.extend(self.in_extents(&page.entries));
                 self.loaded_end = page.end;
             }
             None => self.damaged_pages += 1,
@@ -118,11 +120,11 @@ impl Extents {
     }
 }
 
-/// The pieces that one file of the journal couldn't supply.
+/// The fragments that one file of the journal couldn't supply.
 #[derive(Debug, Default)]
 struct Faults {
     is_missing: bool,
-    pieces: u64,
+    fragments: u64,
     /// Whether the segment's file has no copy of some of them.
     has_loss: bool,
 }
@@ -130,7 +132,7 @@ struct Faults {
 pub(super) struct Source<'a> {
     journal: &'a Journal,
     file: Option<File>,
-    pub(super) extents: Extents,
+    pub(super) locations: Locations,
     pub(super) end: u64,
     /// The bytes from position `start` on.
     window: Vec<u8>,
@@ -141,9 +143,9 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn new(journal: &'a Journal, file: Option<File>, extents: Extents, end: u64) -> Self {
+    pub(super) fn new(journal: &'a Journal, file: Option<File>, locations: Locations, end: u64) -> Self {
         let (window, faults) = Default::default();
-        Source { journal, file, extents, end, window, start: 0, faults, counted_end: 0 }
+        Source { journal, file, locations, end, window, start: 0, faults, counted_end: 0 }
     }
 
     /// `len` bytes from a position on, or fewer at the end. Bytes that can't be read or fail their CRC are zeros, which
@@ -161,56 +163,62 @@ impl<'a> Source<'a> {
     fn fill(&mut self) {
         let Range { start, end } = self.start..self.start + self.window.len() as u64;
         let mut from = start;
-        for span in self.extents.spans_in(start..end).chain(std::iter::once(end..end)) {
+        for extent in self.locations.extents_in(start..end).chain(std::iter::once(end..end)) {
             if let Some(file) = &self.file {
                 read_around_damage(
                     file,
-                    &mut self.window[index(from - start)..index(span.start - start)],
+                    &mut self.window[index(from - start)..index(extent.start - start)],
                     from,
                 );
             }
-            from = span.end;
+            from = extent.end;
         }
-        for (position, extent) in self.extents.within(start..end) {
-            if let Some(piece) = self.piece(position, extent) {
-                let (from, to) = (position.max(start), end.min(position + piece.len() as u64));
-                let part = &piece[index(from - position)..index(to - position)];
+        for (position, location) in self.locations.within(start..end) {
+            if let Some(fragment) = self.fragment(position, location) {
+                let (from, to) = (position.max(start), end.min(position + fragment.len() as u64));
+                let part = &fragment[index(from - position)..index(to - position)];
                 self.window[index(from - start)..index(to - start)].copy_from_slice(part);
             }
         }
     }
 
-    /// The bytes of a piece, from the journal or else from the segment's file. `None` if neither matches the CRC.
-    fn piece(&mut self, position: u64, extent: Extent) -> Option<Vec<u8>> {
-        let is_sound = |bytes: &Vec<u8>| extent.matches(bytes);
-        let is_missing = match self.journal.read_piece(extent) {
+    /// The bytes of a fragment, from the journal or else from the segment's file. `None` if neither matches the CRC.
+    fn fragment(&mut self, position: u64, location: Location) -> Option<Vec<u8>> {
+        let is_sound = |bytes: &Vec<u8>| location.matches(bytes);
+        let is_missing = match self.journal.read_fragment(location) {
             Ok(bytes) if is_sound(&bytes) => return Some(bytes),
             read => read.is_err_and(|error| error.kind() == io::ErrorKind::NotFound),
         };
-        let copy =
-            self.file.as_ref().and_then(|file| read_at(file, position, extent.len as usize)).filter(is_sound);
-        // The broker frees a file of the journal when its pieces are copied, perhaps before a checkpoint says so.
+        let copy = self
+            .file
+            .as_ref()
+            .and_then(|file| read_at(file, position, location.len as usize))
+            .filter(is_sound);
+        // The broker frees a file of the journal when its fragments are copied, perhaps before a checkpoint says so.
         if position >= self.counted_end && !(is_missing && copy.is_some()) {
-            let faults = self.faults.entry(extent.address.file).or_default();
-            *faults =
-                Faults { is_missing, pieces: faults.pieces + 1, has_loss: faults.has_loss || copy.is_none() };
+            let faults = self.faults.entry(location.address.file).or_default();
+            *faults = Faults {
+                is_missing,
+                fragments: faults.fragments + 1,
+                has_loss: faults.has_loss || copy.is_none(),
+            };
             self.counted_end = position + 1;
         }
         copy
     }
 
-    /// What was wrong with the pages and the pieces that were read.
+    /// What was wrong with the pages and the fragments that were read.
     pub(super) fn problems(&self) -> Vec<String> {
-        let Extents { path, file, damaged_pages, .. } = &self.extents;
+        let Locations { path, file, damaged_pages, .. } = &self.locations;
         let of_index = (*damaged_pages > 0).then(|| match file {
             Some(_) => format!("{}: damaged or missing pages: {damaged_pages}", path.display()),
             None => format!("{} is missing", path.display()),
         });
-        let of_file = |(id, Faults { is_missing, pieces, has_loss }): (&FileId, &Faults)| {
+        let of_file = |(id, Faults { is_missing, fragments, has_loss }): (&FileId, &Faults)| {
             let path = self.journal.path(JournalName::Data(*id));
             let what = if *is_missing { " is missing; pieces that it had" } else { ": damaged pieces" };
             let remedy = if *has_loss { "" } else { "; the segment's file has a sound copy" };
-            format!("{}{what}: {pieces}{remedy}", path.display())
+            format!("{}{what}: {fragments}{remedy}", path.display())
         };
         of_index.into_iter().chain(self.faults.iter().map(of_file)).collect()
     }

@@ -1,11 +1,9 @@
 //! Reads the chains at a start, and marks the logs that may have had entries in their damaged or missing parts.
 
 use super::{Heads, LOST_FILE_NAME, Start};
-use crate::StorageError;
-use crate::files::{Awaited, MissingFile};
+use crate::files::{Awaited, MissingFile, StorageError, open_if_present, read_checkpoint};
 use crate::journal::data_file_at;
 use crate::journal::walk::Walk;
-use crate::log::{open_if_present, read_checkpoint};
 use ringlog_base::ids::owner_shard;
 use ringlog_base::{ShardId, SortedMap, join_all};
 use ringlog_io::{File, IoError};
@@ -23,8 +21,8 @@ const SEARCH_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64;
 const READERS_MAX: u16 = 16;
 
 /// The name of the same marker while the cause is a missing file of a chain. The file's return removes this marker.
-fn provisional_marker(ChainId { run, shard, lane }: ChainId) -> String {
-    format!("{LOST_FILE_NAME}.{shard}.{run}-{lane}")
+fn provisional_marker(ChainId { run, shard, stream }: ChainId) -> String {
+    format!("{LOST_FILE_NAME}.{shard}.{run}-{stream}")
 }
 
 /// A file whose entries were read.
@@ -159,7 +157,7 @@ impl Start<'_> {
         Ok(ChainHead { oldest, durable: oldest, ..head })
     }
 
-    /// Adds the pieces of a chain to their logs, and reports new damage. Returns the chain's head with its true end.
+    /// Adds the fragments of a chain to their logs, and reports new damage. Returns the chain's head with its true end.
     pub(super) async fn read_chain(
         &mut self,
         head: ChainHead,

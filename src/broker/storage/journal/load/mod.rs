@@ -9,12 +9,10 @@ mod chains;
 use super::Journal;
 use super::inherited::{Inherited, InheritedFile, write_manifest};
 use super::receipts::Receipts;
-use crate::StorageError;
 use crate::files::{
-    MissingFile, read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole,
+    MissingFile, ReadWatch, StorageError, open_if_present, read_whole, remove_dir_if_exists,
+    remove_if_exists, shares_flush, sync_parent, write_whole,
 };
-use crate::log::open_if_present;
-use crate::read_errors::ReadWatch;
 use bytes::Bytes;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -22,7 +20,8 @@ use ringlog_base::{Order, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use ringlog_log::journal::{
-    ChainHead, ChainId, FileId, JournalHead, JournalName, JournaledLog, LANES, MANIFEST_FILE_NAMES, Manifest,
+    ChainHead, ChainId, FileId, JournalHead, JournalName, JournaledLog, MANIFEST_FILE_NAMES, Manifest,
+    STREAMS,
 };
 use ringlog_log::plan::Erasures;
 use std::path::{Path, PathBuf};
@@ -38,7 +37,7 @@ pub(crate) const UNFINISHED_EXTENSION: &str = "new";
 #[derive(Debug)]
 pub struct Replayed {
     pub(crate) inherited: Arc<Inherited>,
-    /// The pieces of the shard's logs that checkpoints may not cover.
+    /// The fragments of the shard's logs that checkpoints may not cover.
     pub(crate) logs: SortedMap<TopicPartition, JournaledLog>,
     /// The shard's directories of logs, each with the reason for which it was set aside, or with none.
     pub(crate) dirs: Vec<(TopicPartition, String)>,
@@ -145,7 +144,7 @@ pub(crate) async fn replay(
 }
 
 /// Reads the chains of earlier runs once more, for logs that have stayed closed until a missing file has returned.
-/// Returns the pieces of all logs, and the files that are still missing. Only the markers of `closed` change.
+/// Returns the fragments of all logs, and the files that are still missing. Only the markers of `closed` change.
 ///
 /// # Errors
 /// A file operation failed.
@@ -194,7 +193,7 @@ pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) ->
         }
     }
     write_manifest(files, dir, inherited.manifest()).await?;
-    crate::files::sync_parent(files, dir).await?;
+    sync_parent(files, dir).await?;
     inherited.note_published();
     Ok(())
 }
@@ -305,9 +304,10 @@ impl<'a> Start<'a> {
                 // The checkpoints of a clean stop say which files their logs need.
                 None if self.plan.was_clean => warn_of_small_file(&path),
                 None => {
-                    let lanes =
-                        (0..).take(LANES).map(|lane| ChainHead::empty(ChainId { run, shard, lane }, shards));
-                    chains.extend(self.report_missing(&path, lanes).await?);
+                    let streams = (0..)
+                        .take(STREAMS)
+                        .map(|stream| ChainHead::empty(ChainId { run, shard, stream }, shards));
+                    chains.extend(self.report_missing(&path, streams).await?);
                 }
             }
         }

@@ -10,26 +10,27 @@
 
 mod one_segment;
 
+use super::append::AppendState;
 use super::checkpoint::{CheckpointJob, Checkpointed};
-use super::create::{create_durable_dir, create_whole_dir};
+use super::create::create_whole_dir;
 use super::found::{FoundLog, FoundSegment, LogPlace, parse_durable_note, write_durable_note};
-use super::loss::record_lost_end;
+use super::loss::{LostOffsets, record_lost_end};
 use super::markers::Neighbours;
+use super::read_aheads::ReadAheads;
 use super::reindex::REBUILT_EXTENSION;
 use super::repair::{DamagedSegment, PartialRecovery, REPAIRED_FILE_NAME, RepairJob};
 use super::scanner::Expected;
 use super::segment::Segment;
+use super::segments::Segments;
+use super::status::LogStatus;
 use super::truncate::{parse_cut_note, truncate_file};
-use super::{LogConf, PartitionLog, StorageError};
-use crate::files::{Awaited, MissingFile, remove_if_exists};
+use super::{LogConf, PartitionLog};
+use crate::files::{Awaited, MissingFile, ReadWatch, StorageError, create_durable_dir, remove_if_exists};
 use crate::journal::{Holds, Journal, LOST_FILE_NAME, data_file_at, may_concern};
-use crate::read_errors::ReadWatch;
-use crate::status::LogStatus;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint};
-use ringlog_log::damage::parse_loss_file_name;
 use ringlog_log::journal::Generation;
 use ringlog_log::segment::{SegmentHeader, UNFINISHED_FILE_NAME};
 use ringlog_log::state::RecoveredState;
@@ -42,6 +43,7 @@ use std::rc::Rc;
 #[derive(Clone)]
 pub(crate) struct OpenLog<'a> {
     pub place: LogPlace<'a>,
+    pub read_aheads: &'a Rc<ReadAheads>,
     pub conf: LogConf,
     /// The latest leader epoch. No valid batch has a higher epoch.
     pub epoch_max: LeaderEpoch,
@@ -61,7 +63,7 @@ pub(crate) struct OpenLog<'a> {
     pub is_synced: bool,
     /// Whether the directory of a new log already exists durably.
     pub has_dir: bool,
-    /// The generation for a new log, if the journal may have pieces of an earlier log of the same partition.
+    /// The generation for a new log, if the journal may have fragments of an earlier log of the same partition.
     pub generation: Option<Generation>,
 }
 
@@ -116,7 +118,7 @@ struct Recovery<'a> {
     found: FoundLog,
     watch: ReadWatch,
     /// The segments that were recovered so far, and their end.
-    segments: VecDeque<Segment>,
+    segments: Segments,
     next_offset: Offset,
     state: RecoveredState,
     /// The journal or the directory was lost, and may have had records of this log.
@@ -125,7 +127,7 @@ struct Recovery<'a> {
     is_dir_synced: bool,
 }
 
-impl PartitionLog {
+impl RecoveredLog {
     /// Opens a partition's log after a restart.
     pub(crate) async fn recover(
         journal: &Rc<Journal>,
@@ -142,7 +144,7 @@ impl PartitionLog {
             return Err(NotRecovered::AwaitsFiles);
         }
         if found.has_lost_checkpoint && !open.is_last_replica {
-            // Only the checkpoint knows which records were deleted, and which pieces of the journal were truncated.
+            // Only the checkpoint knows which records were deleted, and which fragments of the journal were truncated.
             return Err(corrupt(CHECKPOINT_FILE_NAME).into());
         }
         if has_lost_records && open.is_relied_on && !open.is_last_replica {
@@ -161,15 +163,28 @@ impl PartitionLog {
             open,
             found,
             watch,
-            segments: VecDeque::new(),
+            segments: Segments::default(),
             next_offset,
             state,
             has_lost_records,
             is_dir_synced,
         };
-        let has_inherited = recovery.found.segments.iter().any(|it| !it.pieces.is_empty());
+        let has_inherited = recovery.found.segments.iter().any(|it| !it.fragments.is_empty());
         recovery.run().await?;
         Ok(RecoveredLog { tolerated, ..recovery.finish(has_inherited) })
+    }
+
+    /// Makes void all fragments in the journal that the log doesn't have now. Call this before the first append.
+    ///
+    /// # Errors
+    /// The checkpoint can't be written, and the log must not be used.
+    pub(crate) async fn begin_generation(&mut self) -> Result<(), StorageError> {
+        let log = &mut self.log;
+        log.generation = log.journal.streams.generation_after(log.generation);
+        let mut job = CheckpointJob::begin(log, &self.state);
+        job.run(&log.journal.files).await?;
+        job.end(log);
+        Ok(())
     }
 }
 
@@ -191,9 +206,10 @@ async fn list_log_dir(journal: &Journal, open: &OpenLog<'_>) -> Result<Vec<Strin
         journal.released.add_files(journal.inherited().files().iter().map(|it| it.id()));
     }
     let marker = is_loss.then_some(LOST_FILE_NAME);
-    match marker.is_some() || open.generation.is_some() {
-        true => create_whole_dir(files, open.place, open.generation.unwrap_or_default(), marker).await?,
-        false => create_durable_dir(files, dir).await?,
+    if marker.is_some() || open.generation.is_some() {
+        create_whole_dir(files, open.place, open.generation.unwrap_or_default(), marker).await?
+    } else {
+        create_durable_dir(files, dir).await?
     }
     Ok(files.list(dir).await?)
 }
@@ -310,7 +326,8 @@ impl Recovery<'_> {
             return Err(self.missing_segment(self.next_offset + open, Offset::MAX));
         }
         if !self.segments.back().is_some_and(|last| last.layout().is_stored()) {
-            self.segments.push_back(self.empty_segment());
+            let segment = self.empty_segment();
+            self.segments.push_back(segment);
         }
         Ok(())
     }
@@ -355,7 +372,7 @@ impl Recovery<'_> {
             known_end: segment.end,
             expected: self.expected(segment, limit),
             log_start: self.state.log_start,
-            may_have_holes: self.has_lost_records || !segment.layout().spans().is_empty(),
+            may_have_holes: self.has_lost_records || !segment.layout().extents().is_empty(),
             may_begin_earlier: segment.base == self.found.checkpoint.local_start,
             is_compacted: self.open.conf.compaction.is_some(),
             is_cleaned: segment.base < self.found.checkpoint.first_dirty,
@@ -388,19 +405,20 @@ impl Recovery<'_> {
         let first_dirty = checkpoint.first_dirty.min(log_end);
         let log = PartitionLog {
             journal: self.journal.clone(),
+            read_aheads: self.open.read_aheads.clone(),
             dir: self.open.place.dir.to_owned(),
             key: self.open.place.key,
             conf: self.open.conf,
             segments: self.segments,
             log_start: self.state.log_start,
             epochs: Rc::new(RefCell::new(epochs)),
-            lost: names.iter().filter_map(|name| parse_loss_file_name(name)).collect(),
+            lost: LostOffsets::recorded_in(names),
             durable: log_end,
             first_dirty,
             cut_epoch: names.iter().filter_map(|name| parse_cut_note(name)).max(),
             appended_ms: self.open.place.now_ms,
             generation: checkpoint.generation,
-            writer: super::append::LogWriter::default(),
+            writer: AppendState::default(),
             holds: Holds::new(has_inherited),
             status: LogStatus::default(),
             checkpointed: Checkpointed {

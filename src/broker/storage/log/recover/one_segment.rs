@@ -1,7 +1,7 @@
 //! Recovers one segment: takes it from the checkpoint and the journal's indexes, or scans its batches.
 
 use super::{NotRecovered, Recovery};
-use crate::StorageError;
+use crate::files::StorageError;
 use crate::journal::BatchEnd;
 use crate::log::found::{FoundFile, FoundSegment};
 use crate::log::scanner::SegmentScanner;
@@ -10,7 +10,7 @@ use crate::log::truncate::truncate_file;
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_log::history::written_ms;
-use ringlog_log::journal::{BatchHead, JournaledPiece};
+use ringlog_log::journal::{BatchHead, JournaledFragment};
 use ringlog_log::scan::ScanStop;
 use ringlog_log::segment::block_ceil;
 use ringlog_wire::batch::EndMarker;
@@ -24,7 +24,7 @@ impl Recovery<'_> {
         found: FoundSegment,
         next_base: Option<Offset>,
     ) -> Result<Option<Segment>, NotRecovered> {
-        let FoundSegment { mut segment, pieces, is_covered, file } = found;
+        let FoundSegment { mut segment, fragments, is_covered, file } = found;
         if is_covered {
             return Ok(Some(segment));
         }
@@ -50,7 +50,7 @@ impl Recovery<'_> {
             });
         }
         self.next_offset = segment.next;
-        self.take_heads(&mut segment, &pieces, limit);
+        self.take_heads(&mut segment, &fragments, limit);
         let stop = self.scan_rest(&mut segment, durable, limit).await?;
         if segment.is_empty() && !is_own {
             return Ok(None);
@@ -69,7 +69,7 @@ impl Recovery<'_> {
             file.sync().await?;
             tracing::warn!("replaced the damaged header of {}", segment.path().display());
         }
-        let journaled: u64 = pieces.iter().map(|piece| u64::from(piece.extent.len)).sum();
+        let journaled: u64 = fragments.iter().map(|fragment| u64::from(fragment.location.len)).sum();
         if stop == ScanStop::Invalid || size > block_ceil(segment.end) {
             self.require_reads()?;
             // An old batch that is still valid could otherwise reappear after new batches.
@@ -99,12 +99,13 @@ impl Recovery<'_> {
         Ok(segment)
     }
 
-    /// Adds the batches whose heads the journal has, as far as they follow each other and all their pieces are there.
-    fn take_heads(&mut self, segment: &mut Segment, pieces: &[JournaledPiece], limit: Offset) {
+    /// Adds the batches whose heads the journal has, as far as they follow each other and all their fragments are there.
+    fn take_heads(&mut self, segment: &mut Segment, fragments: &[JournaledFragment], limit: Offset) {
         let expected = self.expected(segment, limit);
         let mut scan = expected.scan_from(segment.next);
-        for batch in pieces.split_inclusive(|piece| piece.ends_batch) {
-            let follows = |at, it: &JournaledPiece| (it.position == at && !it.is_damaged).then(|| it.end());
+        for batch in fragments.split_inclusive(|fragment| fragment.ends_batch) {
+            let follows =
+                |at, it: &JournaledFragment| (it.position == at && !it.is_damaged).then(|| it.end());
             let end = batch.iter().try_fold(segment.end, follows);
             let is_whole =
                 |it: &BatchHead| end == Some(segment.end + it.meta.bytes as u64) && expected.admits(&it.meta);

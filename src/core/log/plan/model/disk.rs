@@ -1,8 +1,8 @@
 //! The disk of the model. It knows exactly what each file of the journal has, and checks whatever is freed.
 
-use super::logs::Piece;
-use crate::journal::{Address, ChainId, FileId, LANES};
-use crate::plan::{CachedLane, Erasures, FILE_AGE_MAX, FileState, JournalFile, Limits, ample_bytes};
+use super::logs::Fragment;
+use crate::journal::{Address, ChainId, FileId, STREAMS};
+use crate::plan::{CachedStream, Erasures, FILE_AGE_MAX, FileState, JournalFile, Limits, ample_bytes};
 use ringlog_base::{SortedMap, SortedSet};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,13 +15,13 @@ struct File {
     freed: u32,
     since: Duration,
     erase_by_ms: Option<i64>,
-    /// The truth: the positions of the pieces that a log or a checkpoint needs, and when the first record was deleted.
+    /// The truth: the positions of the fragments that a log or a checkpoint needs, and when the first record was deleted.
     needed: SortedSet<u32>,
     deleted_at: Option<Duration>,
 }
 
 #[derive(Default)]
-struct Lane {
+struct Stream {
     /// The file that takes entries, if it exists yet.
     number: u32,
     /// The size of the file that is ready to follow it.
@@ -38,20 +38,20 @@ pub(super) struct Disk {
     /// The longest time from the deletion of a record until its file was freed.
     erasure_max: Duration,
     run: u32,
-    lanes: [Lane; LANES],
+    streams: [Stream; STREAMS],
     files: SortedMap<FileId, File>,
     /// The sizes of freed files that wait to be used again, and since when.
     spare: VecDeque<(u32, Duration)>,
     /// No file is prepared before an entry needs it.
     needs_space: bool,
-    /// The newest pieces with their room, latest first.
+    /// The newest fragments with their room, latest first.
     recent: VecDeque<(Address, u32)>,
-    passed_bytes: [u64; LANES],
+    passed_bytes: [u64; STREAMS],
 }
 
 impl Disk {
     pub(super) fn new(limits: Limits, size: u64) -> Self {
-        let (erasure_max, lanes, files, spare) = Default::default();
+        let (erasure_max, streams, files, spare) = Default::default();
         Disk {
             limits,
             size,
@@ -60,12 +60,12 @@ impl Disk {
             sorted_bytes: 0,
             erasure_max,
             run: 1,
-            lanes,
+            streams,
             files,
             spare,
             needs_space: false,
             recent: VecDeque::new(),
-            passed_bytes: [0; LANES],
+            passed_bytes: [0; STREAMS],
         }
     }
 
@@ -77,10 +77,10 @@ impl Disk {
         self.free_bytes() < ample_bytes(self.size)
     }
 
-    /// The bytes that a lane can take without a new file.
-    pub(super) fn room(&self, lane: u8) -> u64 {
-        let open = self.files.get(&self.open_file(lane)).map_or(0, |file| file.size - file.end);
-        (open + self.lanes[usize::from(lane)].ready.unwrap_or(0)).into()
+    /// The bytes that a stream can take without a new file.
+    pub(super) fn room(&self, stream: u8) -> u64 {
+        let open = self.files.get(&self.open_file(stream)).map_or(0, |file| file.size - file.end);
+        (open + self.streams[usize::from(stream)].ready.unwrap_or(0)).into()
     }
 
     /// The bytes of the entries in a stretch.
@@ -91,30 +91,30 @@ impl Disk {
         self.files.range(start.file..=end.file).map(within).sum()
     }
 
-    /// The lanes' shares of a cache that has the newest pieces.
-    pub(super) fn cached(&mut self, cache_bytes: u64) -> Vec<CachedLane> {
-        let (mut lanes, mut sum) = (SortedMap::<ChainId, CachedLane>::new(), 0);
+    /// The streams' shares of a cache that has the newest fragments.
+    pub(super) fn cached(&mut self, cache_bytes: u64) -> Vec<CachedStream> {
+        let (mut streams, mut sum) = (SortedMap::<ChainId, CachedStream>::new(), 0);
         let kept = self.recent.iter().position(|&(address, room)| {
             sum += u64::from(room);
             if sum <= cache_bytes {
-                let lane = lanes
+                let stream = streams
                     .entry(address.chain())
-                    .or_insert(CachedLane { addresses: address..address.plus(room as usize), bytes: 0 });
-                (lane.addresses.start, lane.bytes) = (address, lane.bytes + u64::from(room));
+                    .or_insert(CachedStream { addresses: address..address.plus(room as usize), bytes: 0 });
+                (stream.addresses.start, stream.bytes) = (address, stream.bytes + u64::from(room));
             }
             sum > cache_bytes
         });
         self.recent.truncate(kept.unwrap_or(1000).min(1000));
-        lanes.values().cloned().collect()
+        streams.values().cloned().collect()
     }
 
-    /// The bytes that a lane has got since the model began.
-    pub(super) fn passed_bytes(&self, lane: u8) -> u64 {
-        self.passed_bytes[usize::from(lane)]
+    /// The bytes that a stream has got since the model began.
+    pub(super) fn passed_bytes(&self, stream: u8) -> u64 {
+        self.passed_bytes[usize::from(stream)]
     }
 
-    fn open_file(&self, lane: u8) -> FileId {
-        ChainId { run: self.run, shard: 0, lane }.file(self.lanes[usize::from(lane)].number)
+    fn open_file(&self, stream: u8) -> FileId {
+        ChainId { run: self.run, shard: 0, stream }.file(self.streams[usize::from(stream)].number)
     }
 
     /// The size of a file for new entries. `None` if the disk is full.
@@ -131,27 +131,27 @@ impl Disk {
         u32::try_from(size).ok()
     }
 
-    /// Writes a piece that takes `room` bytes of a file. `None` if the disk is full.
+    /// Writes a fragment that takes `room` bytes of a file. `None` if the disk is full.
     pub(super) fn write(
         &mut self,
-        lane: u8,
+        stream: u8,
         len: u32,
         room: u32,
         now: Duration,
         is_light: bool,
     ) -> Option<Address> {
-        if self.files.get(&self.open_file(lane)).is_some_and(|file| file.end + room > file.size) {
+        if self.files.get(&self.open_file(stream)).is_some_and(|file| file.end + room > file.size) {
             // Real batches are small enough to fill the file, so the rest costs nothing.
-            let file = self.files.get_mut(&self.open_file(lane)).unwrap();
+            let file = self.files.get_mut(&self.open_file(stream)).unwrap();
             let rest = file.size - file.end;
             (file.size, self.used_bytes) = (file.end, self.used_bytes - u64::from(rest));
-            self.close(lane);
+            self.close(stream);
         }
-        let (id, index) = (self.open_file(lane), usize::from(lane));
+        let (id, index) = (self.open_file(stream), usize::from(stream));
         if !self.files.contains_key(&id) {
-            let size = self.lanes[index].ready.take().or_else(|| self.allocate(is_light))?;
+            let size = self.streams[index].ready.take().or_else(|| self.allocate(is_light))?;
             self.files.insert(id, File { size, since: now, ..File::default() });
-            self.lanes[index].ready = if self.needs_space { None } else { self.allocate(is_light) };
+            self.streams[index].ready = if self.needs_space { None } else { self.allocate(is_light) };
         }
         let file = self.files.get_mut(&id).unwrap();
         file.needed.insert(file.end);
@@ -161,55 +161,58 @@ impl Disk {
         Some(id.at(file.end - room))
     }
 
-    pub(super) fn close(&mut self, lane: u8) {
-        self.lanes[usize::from(lane)].number += u32::from(self.files.contains_key(&self.open_file(lane)));
+    pub(super) fn close(&mut self, stream: u8) {
+        self.streams[usize::from(stream)].number +=
+            u32::from(self.files.contains_key(&self.open_file(stream)));
     }
 
-    /// Gives up the file that is ready for a lane.
-    pub(super) fn drop_ready(&mut self, lane: u8) {
-        self.used_bytes -= u64::from(self.lanes[usize::from(lane)].ready.take().unwrap_or(0));
+    /// Gives up the file that is ready for a stream.
+    pub(super) fn drop_ready(&mut self, stream: u8) {
+        self.used_bytes -= u64::from(self.streams[usize::from(stream)].ready.take().unwrap_or(0));
     }
 
-    pub(super) fn note_sorted(&mut self, piece: &Piece) {
-        let bytes = u64::from(piece.len);
+    pub(super) fn note_sorted(&mut self, fragment: &Fragment) {
+        let bytes = u64::from(fragment.len);
         assert!(bytes <= self.free_bytes(), "sorting has the space that it needs");
         self.live_bytes -= bytes;
         (self.sorted_bytes, self.used_bytes) = (self.sorted_bytes + bytes, self.used_bytes + bytes);
     }
 
-    /// A piece that was sorted may still have its old copy in the journal.
-    pub(super) fn note_deleted(&mut self, piece: &Piece, now: Duration) {
-        let bytes = u64::from(piece.len);
-        match piece.is_sorted {
+    /// A fragment that was sorted may still have its old copy in the journal.
+    pub(super) fn note_deleted(&mut self, fragment: &Fragment, now: Duration) {
+        let bytes = u64::from(fragment.len);
+        match fragment.is_sorted {
             true => {
                 (self.sorted_bytes, self.used_bytes) = (self.sorted_bytes - bytes, self.used_bytes - bytes)
             }
             false => self.live_bytes -= bytes,
         }
-        if let Some(file) = self.files.get_mut(&piece.address.file) {
+        if let Some(file) = self.files.get_mut(&fragment.address.file) {
             file.deleted_at.get_or_insert(now);
         }
     }
 
-    /// Records that neither a log nor its checkpoint needs a piece any more.
-    pub(super) fn note_unneeded(&mut self, piece: Address) {
-        assert!(self.files.get_mut(&piece.file).is_some_and(|file| file.needed.remove(&piece.position)));
+    /// Records that neither a log nor its checkpoint needs a fragment any more.
+    pub(super) fn note_unneeded(&mut self, fragment: Address) {
+        assert!(
+            self.files.get_mut(&fragment.file).is_some_and(|file| file.needed.remove(&fragment.position))
+        );
     }
 
     pub(super) fn add_deadline(&mut self, ids: std::ops::RangeInclusive<FileId>, deadline_ms: i64) {
         self.files.range_mut(ids).for_each(|(_, file)| _ = file.erase_by_ms.get_or_insert(deadline_ms));
     }
 
-    /// `oldest` has the address from which a restart would read, for each chain that has uncovered pieces.
+    /// `oldest` has the address from which a restart would read, for each chain that has uncovered fragments.
     pub(super) fn describe(
         &mut self,
         now: Duration,
         oldest: &SortedMap<ChainId, Address>,
     ) -> Vec<JournalFile> {
-        let open = [0, 1, 2, 3].map(|lane| self.open_file(lane));
+        let open = [0, 1, 2, 3].map(|stream| self.open_file(stream));
         let describe = |(&id, file): (&FileId, &mut File)| {
             let state = match oldest.get(&id.chain) {
-                _ if id == open[usize::from(id.chain.lane)] => FileState::Open(now - file.since),
+                _ if id == open[usize::from(id.chain.stream)] => FileState::Open(now - file.since),
                 Some(from) if from.file == id => FileState::Replayed(from.position),
                 Some(from) if from.file < id => FileState::Replayed(0),
                 _ => FileState::Covered,
@@ -247,7 +250,7 @@ impl Disk {
     /// Removes spare files, as `FileKeeper::remove_surplus` does.
     pub(super) fn remove_surplus(&mut self, now: Duration, needs_space: bool) {
         self.needs_space = needs_space;
-        (0..LANES as u8).filter(|_| needs_space).for_each(|lane| self.drop_ready(lane));
+        (0..STREAMS as u8).filter(|_| needs_space).for_each(|stream| self.drop_ready(stream));
         let most = (2 * self.limits.file_bytes + self.live_bytes / 16).min(self.limits.dead_bytes);
         let most = if needs_space || self.is_nearly_full() { 0 } else { most };
         while let Some(&(size, since)) = self.spare.front()
@@ -281,7 +284,7 @@ impl Disk {
     pub(super) fn restart(&mut self, now: Duration) {
         self.remove_surplus(now, true);
         self.recent.clear();
-        (self.run, self.lanes) = (self.run + 1, Default::default());
+        (self.run, self.streams) = (self.run + 1, Default::default());
         let all: Vec<_> = self.files.iter().filter_map(|(id, file)| Some((*id, file.erase_by_ms?))).collect();
         let stored = Erasures::decode(&Erasures::of(&all).encode().into()).unwrap();
         self.files.iter_mut().for_each(|(id, file)| file.erase_by_ms = stored.deadline(*id));

@@ -1,8 +1,8 @@
-//! The topics and logs of the model. A log has real layouts, and beside them the exact place of each piece.
+//! The topics and logs of the model. A log has real layouts, and beside them the exact place of each fragment.
 
 use super::disk::Disk;
 use crate::journal::{Address, Directory};
-use crate::layout::{Extent, Layout, Sorted, Span};
+use crate::layout::{Extent, Layout, Location, Sorted};
 use crate::plan::{Density, Limits};
 use crate::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 use crate::scheduler::OPERATION_BYTES;
@@ -50,9 +50,9 @@ impl Topic {
     }
 }
 
-/// One piece of the model stands for many batches of one log, which are next to each other in one file.
+/// One fragment of the model stands for many batches of one log, which are next to each other in one file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece {
+pub(super) struct Fragment {
     position: u64,
     pub(super) address: Address,
     pub(super) len: u32,
@@ -61,27 +61,27 @@ pub(super) struct Piece {
 
 pub(super) struct Segment {
     pub(super) layout: Layout,
-    pub(super) pieces: Vec<Piece>,
+    pub(super) fragments: Vec<Fragment>,
     bytes: u64,
     created_ms: i64,
     newest_ms: i64,
 }
 
 impl Segment {
-    /// Sorts what a span has at some addresses, as `SpanSort::find_stretch` does. Adds the pieces to `sorted`.
-    fn sort(&mut self, span: &Span, wanted: &Range<Address>, sorted: &mut Vec<Piece>) -> Span {
-        let index = |position| self.pieces.partition_point(|it| it.position < position);
-        let within = index(span.positions.start)..index(span.positions.end);
-        let pieces = &mut self.pieces[within];
-        let [from, to] = [wanted.start, wanted.end].map(|at| pieces.partition_point(|it| it.address < at));
-        let position = |index: usize| pieces.get(index).map_or(span.positions.end, |it| it.position);
-        let after = pieces.get(to).map_or(span.addresses.end, |it| it.address);
+    /// Sorts what an extent has at some addresses, as `ExtentSort::find_stretch` does. Adds the fragments to `sorted`.
+    fn sort(&mut self, extent: &Extent, wanted: &Range<Address>, sorted: &mut Vec<Fragment>) -> Extent {
+        let index = |position| self.fragments.partition_point(|it| it.position < position);
+        let within = index(extent.positions.start)..index(extent.positions.end);
+        let fragments = &mut self.fragments[within];
+        let [from, to] = [wanted.start, wanted.end].map(|at| fragments.partition_point(|it| it.address < at));
+        let position = |index: usize| fragments.get(index).map_or(extent.positions.end, |it| it.position);
+        let after = fragments.get(to).map_or(extent.addresses.end, |it| it.address);
         let stretch = Sorted { positions: position(from)..position(to), addresses: wanted.start..after };
-        for piece in &mut pieces[from..to] {
-            assert!(!std::mem::replace(&mut piece.is_sorted, true), "no byte is sorted twice");
-            sorted.push(*piece);
+        for fragment in &mut fragments[from..to] {
+            assert!(!std::mem::replace(&mut fragment.is_sorted, true), "no byte is sorted twice");
+            sorted.push(*fragment);
         }
-        self.layout.note_sorted(stretch).expect("the span is unchanged")
+        self.layout.note_sorted(stretch).expect("the extent is unchanged")
     }
 }
 
@@ -98,11 +98,11 @@ pub(super) struct Log {
     pub(super) uncovered: Vec<(Address, u64)>,
     pub(super) uncovered_batches: u64,
     /// What the log has given up since its checkpoint: as the planner is told, and in truth.
-    pub(super) released: Vec<Span>,
+    pub(super) released: Vec<Extent>,
     pub(super) given_up: Vec<Address>,
     pub(super) is_due: bool,
     pub(super) was_read: bool,
-    /// The lane of the last piece, and the log's share of it.
+    /// The stream of the last fragment, and the log's share of it.
     density: (u8, Density),
     pub(super) checkpointed_ms: i64,
 }
@@ -135,7 +135,7 @@ impl Log {
         address: Address,
         len: u32,
         now_ms: i64,
-        lane_bytes: u64,
+        stream_bytes: u64,
         limits: &Limits,
     ) {
         let (Topic { segment_bytes, segment_ms, .. }, bytes) = (self.topic, u64::from(len));
@@ -143,52 +143,59 @@ impl Log {
             |it: &Segment| it.bytes + bytes > self.roll_bytes || now_ms > it.created_ms + segment_ms;
         if self.segments.last().is_none_or(is_full) {
             self.roll_bytes = if self.segments.is_empty() { self.roll_bytes } else { segment_bytes };
-            let (layout, pieces) = (Layout::new(0), Vec::new());
-            self.segments.push(Segment { layout, pieces, bytes: 0, created_ms: now_ms, newest_ms: now_ms });
+            let (layout, fragments) = (Layout::new(0), Vec::new());
+            self.segments.push(Segment {
+                layout,
+                fragments,
+                bytes: 0,
+                created_ms: now_ms,
+                newest_ms: now_ms,
+            });
         }
         let segment = self.segments.last_mut().unwrap();
-        segment.pieces.push(Piece { position: segment.layout.end(), address, len, is_sorted: false });
-        if self.density.0 != address.chain().lane {
-            self.density = (address.chain().lane, Density::default());
+        segment.fragments.push(Fragment { position: segment.layout.end(), address, len, is_sorted: false });
+        if self.density.0 != address.chain().stream {
+            self.density = (address.chain().stream, Density::default());
         }
-        let begins_span = self.density.1.has_changed(&segment.layout, bytes, lane_bytes, limits.file_bytes);
-        segment.layout.push_beyond(Extent { address, len, crc: 0 }, |_| !begins_span);
+        let begins_extent =
+            self.density.1.has_changed(&segment.layout, bytes, stream_bytes, limits.file_bytes);
+        segment.layout.push_beyond(Location { address, len, crc: 0 }, |_| !begins_extent);
         (segment.bytes, segment.newest_ms) = (segment.bytes + bytes, now_ms);
         (self.bytes, self.appended_bytes) = (self.bytes + bytes, self.appended_bytes + bytes);
     }
 
-    /// Adds the log's spans, with their true numbers of batches, and those that only its checkpoint has.
-    pub(super) fn describe(&self, spans: &mut Vec<(Span, bool)>) {
+    /// Adds the log's extents, with their true numbers of batches, and those that only its checkpoint has.
+    pub(super) fn describe(&self, extents: &mut Vec<(Extent, bool)>) {
         for segment in &self.segments {
-            for span in segment.layout.spans() {
-                spans.push((
-                    Span { pieces: span.bytes().div_ceil(self.topic.batch_bytes), ..span.clone() },
+            for extent in segment.layout.extents() {
+                extents.push((
+                    Extent { fragments: extent.bytes().div_ceil(self.topic.batch_bytes), ..extent.clone() },
                     true,
                 ));
             }
         }
-        spans.extend(self.released.iter().map(|span| (span.clone(), false)));
+        extents.extend(self.released.iter().map(|extent| (extent.clone(), false)));
     }
 
-    /// Sorts the pieces at some addresses. Returns them, and the stretches that the spans have lost.
-    pub(super) fn sort(&mut self, wanted: &Range<Address>) -> (Vec<Piece>, Vec<Span>) {
-        let (mut pieces, mut released) = (Vec::new(), Vec::new());
+    /// Sorts the fragments at some addresses. Returns them, and the stretches that the extents have lost.
+    pub(super) fn sort(&mut self, wanted: &Range<Address>) -> (Vec<Fragment>, Vec<Extent>) {
+        let (mut fragments, mut released) = (Vec::new(), Vec::new());
         for segment in &mut self.segments {
-            let spans: Vec<Span> =
-                segment.layout.spans().iter().filter(|it| it.overlaps(wanted)).cloned().collect();
-            released.extend(spans.iter().map(|span| segment.sort(span, wanted, &mut pieces)));
+            let extents: Vec<Extent> =
+                segment.layout.extents().iter().filter(|it| it.overlaps(wanted)).cloned().collect();
+            released.extend(extents.iter().map(|extent| segment.sort(extent, wanted, &mut fragments)));
         }
-        (pieces, released)
+        (fragments, released)
     }
 
     /// The disk's time for reading the whole log, in bytes.
     pub(super) fn read_time(&self, disk: &Disk) -> u64 {
-        let extra = |span: &Span| {
-            (span.bytes() * OPERATION_BYTES / self.topic.batch_bytes)
-                .min(disk.length_of(&span.addresses))
-                .saturating_sub(span.bytes())
+        let extra = |extent: &Extent| {
+            (extent.bytes() * OPERATION_BYTES / self.topic.batch_bytes)
+                .min(disk.length_of(&extent.addresses))
+                .saturating_sub(extent.bytes())
         };
-        self.bytes + self.segments.iter().flat_map(|it| it.layout.spans()).map(extra).sum::<u64>()
+        self.bytes + self.segments.iter().flat_map(|it| it.layout.extents()).map(extra).sum::<u64>()
     }
 
     /// The number of oldest segments that are to go.

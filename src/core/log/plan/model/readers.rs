@@ -51,14 +51,14 @@ fn producers_never_pay_for_the_dead_bytes_of_copies() {
 }
 
 #[test]
-fn copies_that_cannot_keep_up_leave_few_spans() {
+fn copies_that_cannot_keep_up_leave_few_extents() {
     let mut shard = shard_with(&[topic(2 << 10, 12)]);
     for rate in [80_000_000, 80_000_000, DISK_RATE, LOAD].repeat(60) {
         shard.step(1, rate);
     }
-    let spans: usize = shard.logs[0].segments.iter().map(|it| it.layout.spans().len()).sum();
+    let extents: usize = shard.logs[0].segments.iter().map(|it| it.layout.extents().len()).sum();
     assert!(shard.figures.copied > 0 && shard.figures.forced == 0, "{:?}", shard.figures);
-    assert!(spans as u64 <= 16 + shard.logs[0].bytes / (24 * MIB), "{spans} spans");
+    assert!(extents as u64 <= 16 + shard.logs[0].bytes / (24 * MIB), "{extents} extents");
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_small_topic_that_was_read_causes_no_copy_of_large_batches() {
 }
 
 #[test]
-fn a_log_that_has_its_lane_to_itself_is_copied_only_if_its_batches_are_tiny() {
+fn a_log_that_has_its_stream_to_itself_is_copied_only_if_its_batches_are_tiny() {
     let is_copied = |batch_bytes| {
         run("one log", &mut shard_with(&[topic(batch_bytes, 1)]), LOAD, [0, 10], |_| {}).copied > 0
     };

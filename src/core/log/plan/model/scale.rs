@@ -5,7 +5,7 @@ use super::shard::{CACHE_BYTES, PAGE_ENTRY_BYTES, RECORD_BYTES};
 use super::{GIB, MIB, UNLIMITED};
 use crate::checkpoint::{Checkpoint, SegmentInfo, StoredSegment};
 use crate::journal::*;
-use crate::layout::{Extent, IndexEntry, Layout, PAGE_BYTES, Page, PageId, Span, StoredLayout};
+use crate::layout::{Extent, IndexEntry, Layout, Location, PAGE_BYTES, Page, PageId, StoredLayout};
 use crate::plan::*;
 use crate::segment::SegmentHeader;
 use ringlog_base::{PartitionIndex, TopicId, TopicPartition};
@@ -32,33 +32,33 @@ const LOG_BYTES: usize = 1500;
 
 /// The address of the shard's batch with this number. The logs get their batches in turn.
 fn address(number: u64) -> Address {
-    let file = ChainId { run: 1, shard: 0, lane: 1 }.file((number / BATCHES_PER_FILE) as u32);
+    let file = ChainId { run: 1, shard: 0, stream: 1 }.file((number / BATCHES_PER_FILE) as u32);
     file.at((number % BATCHES_PER_FILE * BATCH_BYTES) as u32)
 }
 
-fn extent(number: u64) -> Extent {
-    Extent { address: address(number), len: BATCH_BYTES as u32, crc: number as u32 }
+fn location(number: u64) -> Location {
+    Location { address: address(number), len: BATCH_BYTES as u32, crc: number as u32 }
 }
 
 /// The entry of a segment's batch with this index. A batch has 16 records.
 fn entry(index: u64, number: u64) -> IndexEntry {
     let (offset, timestamp_before) =
         (number.cast_signed() * 16, 1_800_000_000_000 + number.cast_signed() / 8);
-    let (position, extent) = (START + index * BATCH_BYTES, Some(extent(number)));
-    IndexEntry { position, offset, timestamp_before, begins_batch: true, extent }
+    let (position, location) = (START + index * BATCH_BYTES, Some(location(number)));
+    IndexEntry { position, offset, timestamp_before, begins_batch: true, location }
 }
 
 /// A segment with this many batches, from the shard's batch `first` on. The last `inline` entries have no page.
 fn segment(first: u64, batches: u64, logs: u64, inline: u64) -> StoredSegment {
     let (number, paged) = (|index| first + index * logs, batches.saturating_sub(inline));
     let (last, end) = (entry(batches - 1, number(batches - 1)), START + batches * BATCH_BYTES);
-    let span = Span {
+    let extent = Extent {
         positions: START..end,
-        addresses: address(first)..last.extent.unwrap().end(),
-        pieces: batches,
+        addresses: address(first)..last.location.unwrap().end(),
+        fragments: batches,
     };
     let layout = StoredLayout {
-        spans: vec![span],
+        extents: vec![extent],
         pages: paged.div_ceil(100) as u32,
         paged_end: if paged > 0 { START + paged * BATCH_BYTES } else { 0 },
         entries: (paged..batches).map(|index| entry(index, number(index))).collect(),
@@ -76,7 +76,7 @@ struct Measured {
     segments: usize,
     /// The sizes of all checkpoints.
     checkpoint_bytes: usize,
-    /// The memory of the entries of uncovered pieces at its peak, and of all that grows with the records.
+    /// The memory of the entries of uncovered fragments at its peak, and of all that grows with the records.
     uncovered_bytes: usize,
     growing_bytes: usize,
     /// The most batches that a start would have replayed.
@@ -87,8 +87,8 @@ struct Measured {
 struct LargeShard {
     limits: Limits,
     batches: u64,
-    /// The spans of the closed segments.
-    spans: Vec<Span>,
+    /// The extents of the closed segments.
+    extents: Vec<Extent>,
     /// Each log's active segment, and the number of its first uncovered batch.
     active: Vec<(Layout, Option<u64>)>,
     measured: Measured,
@@ -99,7 +99,7 @@ impl LargeShard {
     /// before its end was. Every possible number is taken in turn, although most segments have none.
     fn new(bytes: u64, logs: u64) -> Self {
         let (limits, each) = (Limits::new(UNLIMITED, CACHE_BYTES, 2 * bytes), bytes / BATCH_BYTES / logs);
-        let (mut spans, mut active, mut it) = (Vec::new(), Vec::new(), Measured::default());
+        let (mut extents, mut active, mut it) = (Vec::new(), Vec::new(), Measured::default());
         for log in 0..logs {
             let stored = |index: u64| {
                 let (first, inline) =
@@ -114,15 +114,15 @@ impl LargeShard {
             let mut layouts: Vec<Layout> = checkpoint.segments.iter().map(restore).collect();
             active.extend(layouts.pop().map(|last| (last, None)));
             it.growing_bytes += layouts.iter().map(Layout::memory_bytes).sum::<usize>();
-            spans.extend(layouts.iter().flat_map(Layout::spans).cloned());
+            extents.extend(layouts.iter().flat_map(Layout::extents).cloned());
         }
         it.files = (each * logs / BATCHES_PER_FILE) as usize;
-        // A `Vec` has room for four spans, and a pass copies them into one that may be half empty.
-        let spans_bytes = 4 * size_of::<Span>() + 2 * size_of::<(Span, bool)>();
-        it.growing_bytes += it.segments * (SEGMENT_BYTES + size_of::<Layout>() + spans_bytes)
+        // A `Vec` has room for four extents, and a pass copies them into one that may be half empty.
+        let extents_bytes = 4 * size_of::<Extent>() + 2 * size_of::<(Extent, bool)>();
+        it.growing_bytes += it.segments * (SEGMENT_BYTES + size_of::<Layout>() + extents_bytes)
             + it.files * (FILE_STATE_BYTES + 2 * size_of::<JournalFile>() + size_of::<FileUse>())
             + active.len() * LOG_BYTES;
-        LargeShard { limits, batches: each * logs, spans, active, measured: it }
+        LargeShard { limits, batches: each * logs, extents, active, measured: it }
     }
 
     fn oldest(&self) -> u64 {
@@ -134,7 +134,7 @@ impl LargeShard {
         let logs = self.active.len() as u64;
         for number in self.batches..self.batches + BATCHES_PER_SECOND {
             let (layout, first) = &mut self.active[(number % logs) as usize];
-            layout.push(extent(number));
+            layout.push(location(number));
             first.get_or_insert(number);
         }
         self.batches += BATCHES_PER_SECOND;
@@ -163,12 +163,12 @@ impl LargeShard {
             JournalFile { id, state, end, freed: 0, bytes: FILE_BYTES, erase_by_ms: None, others: None }
         };
         let files: Vec<JournalFile> = (0..=last.file.number).map(file).collect();
-        let spans = self.spans.iter().chain(self.active.iter().flat_map(|(layout, _)| layout.spans()));
+        let extents = self.extents.iter().chain(self.active.iter().flat_map(|(layout, _)| layout.extents()));
 
         let situation = Situation { free_bytes: 1000 * GIB, may_sort: true, ..Situation::default() };
         #[expect(clippy::disallowed_methods, reason = "the time is only shown")]
         let began = std::time::Instant::now();
-        let uses = survey(&files, spans.map(|span| (span, true)));
+        let uses = survey(&files, extents.map(|extent| (extent, true)));
         let plan = SpacePlanner::default().plan(&self.limits, &situation, &files, &uses);
         self.measured.pass = began.elapsed();
         plan
@@ -178,7 +178,7 @@ impl LargeShard {
 fn measure(bytes: u64, logs: u64) -> Measured {
     let (mut shard, mut planner) = (LargeShard::new(bytes, logs), CheckpointPlanner::default());
     let run_start = shard.batches;
-    while shard.batches < run_start + shard.limits.replay_pieces * 3 / 2 {
+    while shard.batches < run_start + shard.limits.replay_fragments * 3 / 2 {
         shard.step(&mut planner, run_start);
     }
     let plan = shard.plan();
@@ -194,7 +194,7 @@ fn measure(bytes: u64, logs: u64) -> Measured {
         bytes / 1_000_000_000,
         it.replayed * RECORD_BYTES / 1_000_000
     );
-    assert!(it.replayed <= shard.limits.replay_pieces, "{it:?}");
+    assert!(it.replayed <= shard.limits.replay_fragments, "{it:?}");
     assert!(it.uncovered_bytes <= Limits::index_bytes(CACHE_BYTES), "{it:?}");
     it
 }
@@ -227,10 +227,11 @@ fn the_model_counts_no_less_than_the_formats_take() {
     let batch = BatchBuilder::new(Codec::None, 0).record(0, None, Some(&[0; 16_000])).build();
     let part =
         Part { segment: SegmentHeader::plain(KEY, 0, 0), generation: Generation(0), position: 0, next: None };
-    let piece = Piece { part: 0, begins_batch: true, ends_batch: true, len: batch.len() as u32, crc: 0 };
-    let (parts, pieces, previous) = (vec![part; 60], vec![piece; 60], vec![KEY; 60]);
+    let fragment =
+        Fragment { part: 0, begins_batch: true, ends_batch: true, len: batch.len() as u32, crc: 0 };
+    let (parts, fragments, previous) = (vec![part; 60], vec![fragment; 60], vec![KEY; 60]);
     let (mut entry, mut index) = ([vec![0; ENTRY_HEADER_BYTES], batch.repeat(64)].concat(), Vec::new());
     let header = EntryHeader { journal: 0, address: address(0), durable: address(0) };
-    Directory { parts, pieces, previous, ..Directory::default() }.seal(header, &mut entry, &mut index);
+    Directory { parts, fragments, previous, ..Directory::default() }.seal(header, &mut entry, &mut index);
     assert!(index.len() <= 60 * RECORD_BYTES as usize, "{}", index.len());
 }

@@ -1,10 +1,10 @@
-//! One shard of the model. It asks the planners and performs their answers, as `engine/planning.rs` and `engine/sorter.rs`
+//! One shard of the model. It asks the planners and performs their answers, as `tasks/planning.rs` and `tasks/sorter.rs`
 //! do. The disk's time is counted in bytes. Of its operations, only the reads of single batches and the visits of copies count.
 
 use super::disk::Disk;
 use super::logs::{Keep, Log, Topic};
-use crate::journal::{Address, ChainId, LANES};
-use crate::layout::{Layout, PAGE_BYTES, Span};
+use crate::journal::{Address, ChainId, STREAMS};
+use crate::layout::{Extent, Layout, PAGE_BYTES};
 use crate::plan::*;
 use crate::scheduler::OPERATION_BYTES;
 use ringlog_base::{SortedMap, TopicId};
@@ -40,7 +40,7 @@ pub(super) struct Figures {
 
 #[derive(Default)]
 struct Planners {
-    lanes: LanePlanner,
+    streams: StreamPlanner,
     checkpoints: CheckpointPlanner,
     space: SpacePlanner,
     copies: CopyPlanner,
@@ -152,7 +152,7 @@ impl Shard {
             let count = self.logs[index].count_expired(now_ms);
             self.delete_segments(index, count);
         }
-        self.revise_lanes(seconds);
+        self.revise_streams(seconds);
         let (spent, admitted) = self.work(time, offered);
         let oldest = self.logs.iter().filter_map(|log| Some(log.uncovered.first()?.1)).min();
         let is_held = admitted == 0
@@ -175,7 +175,7 @@ impl Shard {
         self.figures.held += u64::from(is_held && rate > 0);
     }
 
-    /// Appends in turns, so that each file gets pieces of all logs of its lane.
+    /// Appends in turns, so that each file gets fragments of all logs of its stream.
     fn append(&mut self, bytes: u64, is_light: bool) {
         let (weights, now_ms) = (self.logs.iter().map(|log| log.topic.weight).sum::<u64>(), self.now_ms());
         let turns = bytes
@@ -183,13 +183,13 @@ impl Shard {
         for _ in 0..turns {
             for log in &mut self.logs {
                 let share = bytes / turns * log.topic.weight / weights;
-                let lane = self.planners.lanes.lane_of(TopicId([log.topic_number; 16]));
+                let stream = self.planners.streams.stream_of(TopicId([log.topic_number; 16]));
                 let mut left = share * share / (share + log.topic.overhead(share)).max(1);
                 while left > 0 {
                     let len = left.min(self.limits.file_bytes / 4);
                     let (room, batches) =
                         (len + log.topic.overhead(len), len.div_ceil(log.topic.batch_bytes));
-                    let Some(address) = self.disk.write(lane, len as u32, room as u32, self.now, is_light)
+                    let Some(address) = self.disk.write(stream, len as u32, room as u32, self.now, is_light)
                     else {
                         self.figures.full += 1;
                         return;
@@ -198,7 +198,7 @@ impl Shard {
                         address,
                         len as u32,
                         now_ms,
-                        self.disk.passed_bytes(lane) - room,
+                        self.disk.passed_bytes(stream) - room,
                         &self.limits,
                     );
                     if log.uncovered.iter().all(|(from, _)| from.chain() != address.chain()) {
@@ -215,23 +215,23 @@ impl Shard {
 
     fn delete_segments(&mut self, index: usize, count: usize) {
         for segment in self.logs[index].remove_oldest(count) {
-            segment.pieces.iter().for_each(|piece| self.disk.note_deleted(piece, self.now));
-            let unsorted = segment.pieces.iter().filter(|piece| !piece.is_sorted);
-            self.logs[index].given_up.extend(unsorted.map(|piece| piece.address));
-            self.release(index, segment.layout.spans(), true);
+            segment.fragments.iter().for_each(|fragment| self.disk.note_deleted(fragment, self.now));
+            let unsorted = segment.fragments.iter().filter(|fragment| !fragment.is_sorted);
+            self.logs[index].given_up.extend(unsorted.map(|fragment| fragment.address));
+            self.release(index, segment.layout.extents(), true);
         }
     }
 
-    fn release(&mut self, index: usize, spans: &[Span], frees_at_once: bool) {
+    fn release(&mut self, index: usize, extents: &[Extent], frees_at_once: bool) {
         let deadline_ms = (self.now + self.erase_within).as_millis().try_into().unwrap();
-        spans.iter().for_each(|span| self.disk.add_deadline(span.files(), deadline_ms));
-        self.logs[index].released.extend_from_slice(spans);
-        self.logs[index].is_due |= frees_at_once && !spans.is_empty();
+        extents.iter().for_each(|extent| self.disk.add_deadline(extent.files(), deadline_ms));
+        self.logs[index].released.extend_from_slice(extents);
+        self.logs[index].is_due |= frees_at_once && !extents.is_empty();
     }
 
     fn checkpoint(&mut self, index: usize) {
         let (now_ms, log) = (self.now_ms(), &mut self.logs[index]);
-        log.given_up.drain(..).for_each(|piece| self.disk.note_unneeded(piece));
+        log.given_up.drain(..).for_each(|fragment| self.disk.note_unneeded(fragment));
         let pages = (log.uncovered_batches * PAGE_ENTRY_BYTES).next_multiple_of(PAGE_BYTES as u64);
         self.figures.written += pages + (log.segments.len() as u64 * 100).next_multiple_of(PAGE_BYTES as u64);
         log.uncovered.clear();
@@ -239,7 +239,7 @@ impl Shard {
         (log.uncovered_batches, log.is_due, log.checkpointed_ms) = (0, false, now_ms);
     }
 
-    fn revise_lanes(&mut self, seconds: u64) {
+    fn revise_streams(&mut self, seconds: u64) {
         let (mut topics, now_ms) = (SortedMap::<TopicId, TopicLogs>::new(), self.now_ms());
         for log in &mut self.logs {
             let it = topics.entry(TopicId([log.topic_number; 16])).or_default();
@@ -255,10 +255,10 @@ impl Shard {
             (it.logs, it.size_bytes) = (it.logs + 1, it.size_bytes + log.bytes);
             it.appended_bytes += std::mem::take(&mut log.appended_bytes);
         }
-        self.planners.lanes.observe(self.now, Duration::from_secs(seconds), &self.limits, &topics);
-        for lane in (0..LANES as u8).filter(|lane| !self.planners.lanes.is_open((*lane).into())) {
-            self.disk.close(lane);
-            self.disk.drop_ready(lane);
+        self.planners.streams.observe(self.now, Duration::from_secs(seconds), &self.limits, &topics);
+        for stream in (0..STREAMS as u8).filter(|stream| !self.planners.streams.is_open((*stream).into())) {
+            self.disk.close(stream);
+            self.disk.drop_ready(stream);
         }
     }
 
@@ -317,20 +317,20 @@ impl Shard {
         spent
     }
 
-    /// Returns the time for the writes, and for the reads of single pieces.
+    /// Returns the time for the writes, and for the reads of single fragments.
     fn sort_log(&mut self, index: usize, round: &Round) -> u64 {
-        let (pieces, released) = self.logs[index].sort(&round.addresses);
-        pieces.iter().for_each(|piece| self.disk.note_sorted(piece));
-        self.logs[index].given_up.extend(pieces.iter().map(|piece| piece.address));
+        let (fragments, released) = self.logs[index].sort(&round.addresses);
+        fragments.iter().for_each(|fragment| self.disk.note_sorted(fragment));
+        self.logs[index].given_up.extend(fragments.iter().map(|fragment| fragment.address));
         self.release(index, &released, round.frees_at_once);
-        let bytes: u64 = pieces.iter().map(|piece| u64::from(piece.len)).sum();
+        let bytes: u64 = fragments.iter().map(|fragment| u64::from(fragment.len)).sum();
         self.figures.copied += bytes;
         self.figures.written += bytes;
         self.figures.forced += if round.pace >= Pace::Needed { bytes } else { 0 };
         self.figures.read_again += if round.source == Source::Cache { 0 } else { bytes };
         let batch_bytes = self.logs[index].topic.batch_bytes;
         bytes
-            + if round.source == Source::Pieces {
+            + if round.source == Source::Fragments {
                 bytes * batch_bytes.max(OPERATION_BYTES) / batch_bytes
             } else {
                 0
@@ -339,15 +339,15 @@ impl Shard {
 
     /// Makes the next copy for readers. Returns the time that it has taken, or `None` if no copy pays.
     fn copy(&mut self, space: &SpacePlan, files: &[JournalFile]) -> Option<u64> {
-        let (mut all, mut spans) = (Vec::new(), Vec::new());
+        let (mut all, mut extents) = (Vec::new(), Vec::new());
         for (index, log) in self.logs.iter().enumerate() {
-            let lifetime = self.planners.lanes.lifetime_of(TopicId([log.topic_number; 16]));
+            let lifetime = self.planners.streams.lifetime_of(TopicId([log.topic_number; 16]));
             let demand = Demand::of(log.topic.keep == Keep::Compacted, lifetime, log.was_read);
-            log.describe(&mut spans);
-            all.extend(spans.drain(..).filter(|(_, is_live)| *is_live).map(|(span, _)| Scattered {
+            log.describe(&mut extents);
+            all.extend(extents.drain(..).filter(|(_, is_live)| *is_live).map(|(extent, _)| Scattered {
                 log: index,
                 log_bytes: log.bytes,
-                span,
+                extent,
                 demand,
                 outlives_erasure: lifetime > self.erase_within,
             }));
@@ -375,16 +375,16 @@ impl Shard {
 
     /// Plans once, and performs all but the round. Also returns whether the next pass may decide otherwise.
     fn pass(&mut self) -> (SpacePlan, Vec<JournalFile>, bool) {
-        let (mut oldest, mut spans) = (SortedMap::<ChainId, Address>::new(), Vec::new());
+        let (mut oldest, mut extents) = (SortedMap::<ChainId, Address>::new(), Vec::new());
         for log in &self.logs {
-            log.describe(&mut spans);
+            log.describe(&mut extents);
             for &(from, _) in &log.uncovered {
                 oldest.entry(from.chain()).and_modify(|it| *it = from.min(*it)).or_insert(from);
             }
         }
         let files = self.disk.describe(self.now, &oldest);
-        let uses = survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live)));
-        let open = (0..LANES as u8).filter(|lane| self.planners.lanes.is_open((*lane).into()));
+        let uses = survey(&files, extents.iter().map(|(extent, is_live)| (extent, *is_live)));
+        let open = (0..STREAMS as u8).filter(|stream| self.planners.streams.is_open((*stream).into()));
         let situation = Situation {
             now: self.now,
             now_ms: self.now_ms(),
@@ -392,7 +392,7 @@ impl Shard {
             traffic: self.traffic,
             free_bytes: self.disk.free_bytes(),
             shards: 1,
-            room: Room::of(&self.limits, open.map(|lane| self.disk.room(lane))),
+            room: Room::of(&self.limits, open.map(|stream| self.disk.room(stream))),
             is_nearly_full: self.disk.is_nearly_full(),
             has_stalled_logs: false,
             may_sort: true,
@@ -410,7 +410,7 @@ impl Shard {
 
         plan.free.iter().for_each(|id| self.disk.free(*id, self.now));
         plan.deallocate.iter().for_each(|blocks| self.disk.deallocate(blocks.clone()));
-        plan.close.iter().for_each(|chain| self.disk.close(chain.lane));
+        plan.close.iter().for_each(|chain| self.disk.close(chain.stream));
         self.disk.remove_surplus(self.now, plan.needs_spare_files);
         self.figures.freed_files += plan.free.len() as u64;
         self.figures.deallocations += plan.deallocate.len() as u64;
