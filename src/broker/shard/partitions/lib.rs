@@ -56,6 +56,8 @@ mod shortage;
 mod stamps;
 mod storage;
 mod storage_requests;
+#[cfg(test)]
+mod tests;
 mod truncation;
 mod twins;
 
