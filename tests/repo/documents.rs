@@ -35,7 +35,8 @@ fn cited_behaviour_is_in_the_table() {
 #[test]
 fn functions_that_the_architecture_names_exist() {
     let pattern = regex(r"`([a-z0-9_/]+\.rs)::([a-z0-9_]+)`");
-    let named = pattern.captures_iter(tree::text("docs/internals/architecture.md"));
+    let pages = ["docs/internals/architecture.md", "docs/internals/storage.md"];
+    let named = pages.into_iter().flat_map(|page| pattern.captures_iter(tree::text(page)));
     let named: Vec<_> = named.map(|captures| captures.extract::<2>().1).collect();
     assert!(named.len() > 10, "the path of a record is told by function");
     let exists = |[path, name]: &[&str; 2]| {
