@@ -94,7 +94,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
       - alert: RinglogGroupBehind
-        expr: max by (cluster, group, topic) (ringlog_group_lag_seconds{group!~".*[.]replay"}) > 300
+        # A group that keeps up isn't behind, however old the timestamps of its records are.
+        expr: >-
+          max by (cluster, group, topic) (ringlog_group_lag_seconds{group!~".*[.]replay"}
+          and ringlog_group_drain_seconds > 0) > 300
         for: 10m
         labels: { severity: warning }
         annotations:

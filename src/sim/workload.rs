@@ -452,7 +452,12 @@ impl SimRun {
 }
 
 pub(super) fn offset_request(place: SimPartition, epoch: i32, timestamp: i64) -> ListOffsetsRequest {
-    let partition = ListOffsetsPartition { partition_index: place.1, current_leader_epoch: epoch, timestamp };
+    let partition = ListOffsetsPartition {
+        partition_index: place.1,
+        current_leader_epoch: epoch,
+        timestamp,
+        ..Default::default()
+    };
     let topics = vec![ListOffsetsTopic { name: topic_name(place.0).into(), partitions: vec![partition] }];
     ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }
 }

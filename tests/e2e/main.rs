@@ -15,6 +15,7 @@ mod copies;
 mod declared;
 mod disks;
 mod for_tests;
+mod lag;
 mod large_requests;
 mod mirrors;
 mod pipelines;

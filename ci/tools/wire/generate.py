@@ -269,6 +269,14 @@ OWN_FIELDS = {
     "OffsetCommitValue": [{"name": "Mirrored", "type": "bool", **OWN_TAG, "versions": "4+", "taggedVersions": "4+"},
                           {"name": "LossEpoch", "type": "int32", "versions": "4+", "taggedVersions": "4+", "tag": 10001}],
     "StreamsGroupMemberMetadataValue": [{"name": "ShutdownBy", "type": "string", **OWN_TAG}],
+    "ListOffsetsPartition": [{"name": "LagFrom", "type": "[]int64", **OWN_TAG, "versions": "6+", "taggedVersions": "6+",
+                              "ignorable": True}],
+    "ListOffsetsPartitionResponse": [{"name": "Lags", "type": "[]ReaderLag", **OWN_TAG, "versions": "6+", "taggedVersions": "6+",
+                                      "fields": [
+        *({"name": name, "type": "int64", "versions": "6+"}
+          for name in ("StartOffset", "StableOffset", "EndOffset", "Records", "ReadyRecords", "AgeMs")),
+        *({"name": name, "type": "bool", "versions": "6+"} for name in ("IsEstimate", "IsAgeKnown", "IsCounting")),
+    ]}],
     "DeleteShareGroupOffsetsRequest": [{"name": "Chosen", "type": "ChosenRecords", **OWN_TAG, "fields": [
         {"name": name, "type": kind, "versions": "0+"} for name, kind in (
             ("Action", "int8"), ("TopicName", "string"), ("PartitionIndex", "int32"), ("StartOffset", "int64"),

@@ -54,11 +54,5 @@ pub(crate) fn answer(shard: &Shard, recorder: &Recorder, watch: &Watch, query: &
         Query::CommittedOffsets { group, skip } => {
             Answer::CommittedOffsets(shard.committed_offsets(group.as_deref(), *skip, SLICE))
         }
-        Query::Lag(positions) => {
-            let lag = |(index, it): (usize, &ReadPosition)| {
-                Some((index, shard.consumer_lag(&it.topic, it.partition, it.offset)?))
-            };
-            Answer::Lag(positions.iter().take(SLICE).enumerate().filter_map(lag).collect())
-        }
     }
 }

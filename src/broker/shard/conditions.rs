@@ -7,9 +7,7 @@ use ringlog_conf::address::join_host_port;
 use ringlog_metrics::condition::{Condition, DirUsage};
 use ringlog_metrics::dirs::LogDirs;
 use ringlog_metrics::incidents::IncidentKind;
-use ringlog_metrics::layout::{
-    Broker, Cleanup, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
-};
+use ringlog_metrics::layout::{Broker, Cleanup, Layout, Partition, ReadProgress, Topic, TransactionalWriter};
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_partitions::reports;
 
@@ -167,16 +165,6 @@ impl Shard {
     #[must_use]
     pub fn read_progress(&self, skip: usize, most: usize) -> Vec<ReadProgress> {
         self.0.coordinators.read_progress(skip, most)
-    }
-
-    /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
-    #[must_use]
-    pub fn log_position(&self, topic: &str, partition: i32, committed: Offset) -> Option<LogPosition> {
-        reports::log_position(
-            self.0.partitions.replicas(),
-            self.0.node.view().find(topic, partition)?,
-            committed,
-        )
     }
 }
 

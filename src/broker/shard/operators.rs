@@ -9,10 +9,11 @@ use ringlog_conf::topic::Tiering;
 use ringlog_conf::{InitialTopic, connection_limits};
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
+use ringlog_metrics::layout::LogPosition;
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{
-    Answer, ApiUse, BusyTopic, ClientUse, ConsumerLag, EncodedAnswer, OperatorProof, OperatorRefusal,
-    PartitionUse, Query, TopicUse,
+    Answer, ApiUse, BusyTopic, ClientUse, EncodedAnswer, OperatorProof, OperatorRefusal, PartitionUse, Query,
+    TopicUse,
 };
 use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
@@ -28,11 +29,10 @@ impl Shard {
         self.0.coordinators.commits(group, skip, most)
     }
 
-    /// The lag of a committed offset. `None` unless this shard leads the partition.
+    /// A partition's offsets, and the lag of a reader at `committed`. `None` unless this shard leads the partition.
     #[must_use]
-    pub fn consumer_lag(&self, topic: &str, partition: i32, committed: Offset) -> Option<ConsumerLag> {
-        let key = self.0.node.view().find(topic, partition)?;
-        reports::consumer_lag(self.0.partitions.replicas(), key, committed)
+    pub fn log_position(&self, topic: &str, partition: i32, committed: Offset) -> Option<LogPosition> {
+        self.0.partitions.lags().position(self.0.node.view().find(topic, partition)?, committed)
     }
 
     /// The usage of at most `most` partitions on this shard, in order, beginning after the partition `after`.

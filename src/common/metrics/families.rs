@@ -12,6 +12,15 @@ pub struct MetricFamily {
     pub help: &'static str,
 }
 
+impl MetricFamily {
+    /// The name in a scrape. The conventional metrics of a process and those of kafka_exporter keep their names.
+    #[must_use]
+    pub fn full_name(&self) -> String {
+        let is_borrowed = self.name.starts_with("process_") || self.name.starts_with("kafka_");
+        if is_borrowed { self.name.to_owned() } else { format!("ringlog_{}", self.name) }
+    }
+}
+
 macro_rules! families {
     ($($kind:ident $family:ident = $name:literal, $help:literal;)*) => {
         $(
@@ -36,10 +45,12 @@ families! {
     Counter TOPIC_RECORDS = "topic_produced_records_total", "Records accepted from producers, by topic.";
     Counter TOPIC_FETCHED = "topic_fetched_bytes_total", "Record bytes sent to consumers, by topic.";
     Gauge TOPIC_SIZE = "topic_size_bytes", "Size of the topic's replicas on this broker.";
-    Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that a group hasn't read.";
-    Gauge GROUP_LAG_SECONDS = "group_lag_seconds", "How long the oldest unread record has waited, at least.";
+    Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that wait for a group, without markers, aborted and deleted records.";
+    Gauge GROUP_LAG_SECONDS = "group_lag_seconds", "Age of the first record that waits for a group, by its timestamp.";
+    Gauge GROUP_LAG_ESTIMATED = "group_lag_estimated",
+        "1 for a partition whose lag is an estimate, by what is estimated: the records or their age.";
     Gauge GROUP_LAG_UNKNOWN = "group_lag_unknown", "1 for a partition that a group's lag leaves out, by reason.";
-    Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace.";
+    Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace; 0 if it keeps up.";
     Gauge SHARE_LAG = "share_lag_records",
         "Records that a share group hasn't finished, and that the log still has.";
     Gauge SHARE_OLDEST = "share_oldest_seconds",
@@ -96,6 +107,23 @@ families! {
         "Idle transactional IDs that were removed before their expiration to make room, by pool.";
     Histogram REQUEST_SECONDS = "request_seconds",
         "Time that requests spend in each stage, sampled from one request in eight.";
+    Gauge KAFKA_BROKERS = "kafka_brokers", "Brokers that may lead partitions.";
+    Gauge KAFKA_BROKER_INFO = "kafka_broker_info", "The ID and the first advertised address of each of those brokers. The value is 1.";
+    Gauge KAFKA_PARTITIONS = "kafka_topic_partitions", "Partitions of a topic.";
+    Gauge KAFKA_END = "kafka_topic_partition_current_offset", "High watermark of a partition.";
+    Gauge KAFKA_START = "kafka_topic_partition_oldest_offset", "Log start offset of a partition.";
+    Gauge KAFKA_LEADER = "kafka_topic_partition_leader", "ID of a partition's leader; -1 if it has none.";
+    Gauge KAFKA_PREFERRED = "kafka_topic_partition_leader_is_preferred", "1 if a partition's first replica leads it.";
+    Gauge KAFKA_REPLICAS = "kafka_topic_partition_replicas", "Replicas of a partition.";
+    Gauge KAFKA_IN_SYNC = "kafka_topic_partition_in_sync_replica", "In-sync replicas of a partition.";
+    Gauge KAFKA_UNDER_REPLICATED = "kafka_topic_partition_under_replicated_partition",
+        "1 if a replica isn't in sync. A replica that a move is adding doesn't count.";
+    Gauge KAFKA_COMMITTED = "kafka_consumergroup_current_offset", "Committed offset of a group; -1 without a commit.";
+    Gauge KAFKA_COMMITTED_SUM = "kafka_consumergroup_current_offset_sum", "Sum of a group's committed offsets in a topic.";
+    Gauge KAFKA_LAG = "kafka_consumergroup_lag", "Records that wait for a group in a partition; -1 if that is unknown.";
+    Gauge KAFKA_LAG_SUM = "kafka_consumergroup_lag_sum",
+        "Records that wait for a group in a topic, as far as known. It is left out instead of a 0 that isn't certain.";
+    Gauge KAFKA_MEMBERS = "kafka_consumergroup_members", "Members of a consumer group that have partitions.";
     Counter PROCESS_CPU = "process_cpu_seconds_total", "Processor time used by the process.";
     Gauge PROCESS_START = "process_start_time_seconds", "Start of the process, since 1970.";
     Gauge PROCESS_RESIDENT = "process_resident_memory_bytes", "Resident memory of the process.";

@@ -1,6 +1,8 @@
 //! The brokers, partitions and committed offsets of a cluster, as a diagnosis needs them. Shards fill these types from
 //! their own state, and `ringlog doctor` fills them from Apache Kafka's responses.
 
+use crate::lag::Lag;
+
 /// A node's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
@@ -77,6 +79,13 @@ pub struct Partition {
     pub bytes: u64,
 }
 
+impl Partition {
+    /// The replicas that should be in sync, but aren't. A replica that a move is adding doesn't count.
+    pub fn missing(&self) -> impl Iterator<Item = i32> {
+        self.replicas.iter().copied().filter(|id| !self.in_sync.contains(id) && !self.adding.contains(id))
+    }
+}
+
 /// What a coordinator has seen of one committed offset.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReadProgress {
@@ -100,6 +109,23 @@ pub struct ReadProgress {
     pub read_rate: f64,
 }
 
+impl ReadProgress {
+    /// Another partition of the same group, which has neither a commit nor a reader.
+    #[must_use]
+    pub fn unread(&self, topic: &str, partition: i32) -> Self {
+        ReadProgress {
+            group: self.group.clone(),
+            topic: topic.to_owned(),
+            partition,
+            committed: -1,
+            has_members: self.has_members,
+            settled_ms: self.settled_ms,
+            standing_ms: u64::MAX,
+            ..ReadProgress::default()
+        }
+    }
+}
+
 /// The leader's view of a partition, for a reader at some offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct LogPosition {
@@ -108,10 +134,13 @@ pub struct LogPosition {
     pub stable: i64,
     /// The high watermark.
     pub end: i64,
-    /// How long the oldest unread record has waited, at least.
+    /// How long the first waiting record has been in the log. It differs from the record's age if producers write old
+    /// timestamps, so groups are judged by this time.
     pub waited_ms: u64,
-    /// Records per second.
+    /// Offsets per second.
     pub write_rate: f64,
+    /// `None` if nobody has counted.
+    pub lag: Option<Lag>,
 }
 
 /// What a shard has seen of the producer with a transactional ID.

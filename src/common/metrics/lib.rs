@@ -13,7 +13,7 @@
 //! | `activity` | who uses the shards, for `ringlog top` and the diagnosis |
 //! | `condition`, `incidents`, `layout` | the facts that nodes report for a diagnosis |
 //! | `history`, `recent_lines` | restarts, fencings and stalls, and the recent warnings of the log, for a diagnosis |
-//! | `sum` | a sum with unknown parts |
+//! | `sum`, `lag` | a sum with unknown parts; the lag of consumer groups |
 //! | `text`, `export` | the text formats of Prometheus, and all tables as text |
 
 pub mod activity;
@@ -26,6 +26,7 @@ mod flight;
 mod histogram;
 pub mod history;
 pub mod incidents;
+pub mod lag;
 pub mod layout;
 mod log_limiter;
 #[cfg(test)]

@@ -14,10 +14,6 @@ const USERS: [(&str, &str); 3] = [
     ("config/prometheus/alerts.yml", include_str!("../../../config/prometheus/alerts.yml")),
 ];
 
-fn full_name(name: &str) -> String {
-    if name.starts_with("process_") { name.to_owned() } else { format!("ringlog_{name}") }
-}
-
 /// All metrics, sorted by name.
 fn all() -> Vec<MetricFamily> {
     let tables = ShardTables::default();
@@ -31,17 +27,23 @@ fn all() -> Vec<MetricFamily> {
 fn names_in(text: &str) -> SortedSet<&str> {
     let words =
         text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.ends_with('_'));
-    words.filter(|word| word.starts_with("ringlog_") || word.starts_with("process_")).collect()
+    words
+        .filter(|word| {
+            ["ringlog_", "process_", "kafka_topic_", "kafka_consumergroup_"]
+                .iter()
+                .any(|it| word.starts_with(it))
+        })
+        .collect()
 }
 
 #[test]
 fn dashboards_and_alerts_name_only_metrics_that_exist() {
     let mut names = SortedSet::new();
-    for MetricFamily { name, kind, .. } in all() {
+    for family in all() {
         let parts: &[&str] =
-            if kind == MetricKind::Histogram { &["_bucket", "_sum", "_count"] } else { &[""] };
-        names.extend(parts.iter().map(|part| full_name(name) + part));
-        names.insert(full_name(name));
+            if family.kind == MetricKind::Histogram { &["_bucket", "_sum", "_count"] } else { &[""] };
+        names.extend(parts.iter().map(|part| family.full_name() + part));
+        names.insert(family.full_name());
     }
     for (path, text) in USERS {
         let used = names_in(text);
@@ -54,8 +56,8 @@ fn dashboards_and_alerts_name_only_metrics_that_exist() {
 #[test]
 fn the_document_has_every_metric() {
     let mut table = String::from("| metric | type | meaning |\n|---|---|---|\n");
-    for MetricFamily { name, kind, help } in all() {
-        let _ = writeln!(table, "| `{}` | {} | {help} |", full_name(name), kind.name());
+    for family in all() {
+        let _ = writeln!(table, "| `{}` | {} | {} |", family.full_name(), family.kind.name(), family.help);
     }
     assert!(DOCUMENT.contains(&table), "docs/reference/metrics.md must contain:\n{table}");
 }

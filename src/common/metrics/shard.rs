@@ -299,6 +299,11 @@ impl ShardMetrics {
         self.coordinator_term.set(usize::try_from(term).unwrap_or(usize::MAX));
     }
 
+    #[must_use]
+    pub fn is_active_controller(&self) -> bool {
+        self.coordinator_acting.get() > 0
+    }
+
     /// Publishes the commit index of the metadata log.
     pub fn set_committed_index(&self, index: u64) {
         self.metadata_committed_index.set(usize::try_from(index).unwrap_or(usize::MAX));

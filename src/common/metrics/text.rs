@@ -8,9 +8,6 @@ use super::table::MetricKind;
 use ringlog_base::escape::is_unprintable;
 use std::fmt::{Display, Write};
 
-/// The prefix of all of Ringlog's own metrics.
-const PREFIX: &str = "ringlog_";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextFormat {
     /// Version 0.0.4 of Prometheus's own format, which all scrapers understand.
@@ -73,9 +70,8 @@ impl MetricsText {
     }
 
     /// Begins a metric, whose samples follow.
-    pub fn family(&mut self, MetricFamily { name, kind, help }: MetricFamily) -> Samples<'_> {
-        let prefix = if name.starts_with("process_") { "" } else { PREFIX };
-        let name = format!("{prefix}{name}");
+    pub fn family(&mut self, family: MetricFamily) -> Samples<'_> {
+        let (name, MetricFamily { kind, help, .. }) = (family.full_name(), family);
         let described = match (self.format, kind) {
             (TextFormat::OpenMetrics, MetricKind::Counter) => name.trim_end_matches("_total"),
             _ => &name,

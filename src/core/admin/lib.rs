@@ -17,6 +17,7 @@
 //! | `consumer` | reads records until they have arrived or are proven absent, over the caller's connections |
 //! | `aborted` | which fetched batches belong to aborted transactions |
 //! | `groups`, `shares` | groups and their committed offsets; the start offsets of share groups |
+//! | `lag` | the lag of committed offsets, as Ringlog's leaders count it |
 //! | `lock` | lets one client at a time change the offsets of a group |
 //! | `mirrors` | copies of other clusters |
 //! | `transactions` | transactions, and the producers that have one open |
@@ -31,6 +32,7 @@ pub mod cluster;
 pub mod consumer;
 pub mod contents;
 pub mod groups;
+pub mod lag;
 pub mod lock;
 pub mod mirrors;
 pub mod moves;

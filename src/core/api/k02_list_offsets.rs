@@ -6,6 +6,8 @@
 //!
 //! A search in the object store ends with error 7 after `timeout_ms` (v10, KIP-1075). Without that field it goes on until the
 //! client hangs up, while Apache Kafka gives up after 30 seconds.
+//!
+//! Ringlog's own tagged field `LagFrom` (v6) asks for the lag of committed offsets instead of an offset.
 
 use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_replica_by_name};
 use crate::steps;
@@ -25,6 +27,9 @@ pub(super) const API: Api = Api { key: 2, name: "ListOffsets", min: 1, served_mi
 
 /// The replica ID that debugging tools send to read from any replica (Kafka: `DEBUGGING_REPLICA_ID`).
 const DEBUGGING: i32 = -2;
+
+/// The most committed offsets in the fields `LagFrom` of one request.
+const LAGS_MAX: usize = 1000;
 
 /// The lowest API version that supports this special timestamp. All versions support ordinary timestamps.
 fn known_from(timestamp: i64) -> i16 {
@@ -64,6 +69,7 @@ fn look_up(
     let (version, request) = (context.header.version, Arc::new(()));
     let (mut calls, mut called) = (Vec::new(), SortedSet::new());
     let mut topics = Vec::with_capacity(authorized.len());
+    let mut lags = 0;
     for (topic, access) in authorized {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         let twice = if access.is_ok() { repeated(&topic.partitions) } else { SortedSet::new() };
@@ -80,6 +86,7 @@ fn look_up(
             }
             let index = PartitionIndex(asked.partition_index);
             let found = access.and_then(|()| resolve_replica_by_name(context, &topic.name, index));
+            lags += asked.lag_from.len();
             let call = match found {
                 Err(error) => {
                     answer.error_code = error.code();
@@ -90,18 +97,22 @@ fn look_up(
                     None
                 }
                 // The request lists the topic twice with this partition. Reject the duplicate, because each lookup may
-                // be slow.
-                Ok(partition) if !called.insert(partition) => {
+                // be slow. So may too many lags.
+                Ok(partition) if !called.insert(partition) || lags > LAGS_MAX => {
                     answer.error_code = ErrorCode::InvalidRequest.code();
                     None
                 }
                 Ok(partition) => {
-                    let op = PartitionOp::ListOffset {
-                        current_leader_epoch: LeaderEpoch(asked.current_leader_epoch),
-                        timestamp: asked.timestamp,
-                        read_committed,
-                        any_replica: replica_id == DEBUGGING,
-                        patience: Patience { timeout, request: Some(Arc::downgrade(&request)) },
+                    let op = if asked.lag_from.is_empty() {
+                        PartitionOp::ListOffset {
+                            current_leader_epoch: LeaderEpoch(asked.current_leader_epoch),
+                            timestamp: asked.timestamp,
+                            read_committed,
+                            any_replica: replica_id == DEBUGGING,
+                            patience: Patience { timeout, request: Some(Arc::downgrade(&request)) },
+                        }
+                    } else {
+                        PartitionOp::Lag(asked.lag_from)
                     };
                     calls.push(PartitionCall { partition, op });
                     Some(calls.len() - 1)
@@ -115,15 +126,8 @@ fn look_up(
         calls,
         Box::new(move |context, replies| {
             drop(request);
-            let fill = |(mut answer, call): (ListOffsetsPartitionResponse, Option<usize>)| {
-                if let Some(PartitionReply::Offset { error, timestamp, offset, leader_epoch }) =
-                    call.and_then(|call| replies.get(call))
-                {
-                    answer.error_code = error.code();
-                    (answer.timestamp, answer.offset) = (*timestamp, *offset);
-                    answer.leader_epoch = if context.header.version >= 4 { leader_epoch.0 } else { -1 };
-                }
-                answer
+            let fill = |(answer, call): (_, Option<usize>)| {
+                filled(answer, call.and_then(|it| replies.get(it)), version)
             };
             let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopicResponse {
                 name,
@@ -133,6 +137,26 @@ fn look_up(
             context.respond(&response)
         }),
     )
+}
+
+fn filled(
+    mut answer: ListOffsetsPartitionResponse,
+    reply: Option<&PartitionReply>,
+    version: i16,
+) -> ListOffsetsPartitionResponse {
+    match reply {
+        Some(PartitionReply::Offset { error, timestamp, offset, leader_epoch }) => {
+            answer.error_code = error.code();
+            (answer.timestamp, answer.offset) = (*timestamp, *offset);
+            answer.leader_epoch = if version >= 4 { leader_epoch.0 } else { -1 };
+        }
+        Some(PartitionReply::Lag { error, lags }) => {
+            answer.error_code = error.code();
+            answer.lags.clone_from(lags);
+        }
+        _ => {}
+    }
+    answer
 }
 
 /// Returns the partitions that the request lists more than once for a topic.
@@ -148,5 +172,6 @@ fn unanswered(partition_index: i32) -> ListOffsetsPartitionResponse {
         timestamp: -1,
         offset: -1,
         leader_epoch: -1,
+        lags: Vec::new(),
     }
 }

@@ -1,6 +1,6 @@
 //! Problems that come from how the cluster is laid out: settings of brokers and topics, racks, and uneven load.
 
-use crate::facts::{Facts, is_internal, missing};
+use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, capitalized, names, numbered, size};
 use ringlog_balance::{self as balance, Load, Placements};
 use ringlog_base::{Order, SortedMap, SortedSet, plural};
@@ -21,7 +21,7 @@ const MOVES_MAX: usize = 200;
 pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     // An outage, a move or a maintenance explains uneven numbers.
     let is_changing =
-        |it: &Partition| it.leader.is_none() || !it.adding.is_empty() || missing(it).next().is_some();
+        |it: &Partition| it.leader.is_none() || !it.adding.is_empty() || it.missing().next().is_some();
     if !found.iter().any(|finding| finding.kind == Kind::Maintenance)
         && facts.layout.brokers.iter().all(|broker| broker.is_active)
         && !facts.partitions().any(|(_, partition)| is_changing(partition))

@@ -98,12 +98,6 @@ impl Facts {
     }
 }
 
-/// The replicas that should be in sync, but aren't. A replica that a move is adding doesn't count.
-pub(crate) fn missing(partition: &Partition) -> impl Iterator<Item = i32> {
-    let replicas = partition.replicas.iter().copied();
-    replicas.filter(|id| !partition.in_sync.contains(id) && !partition.adding.contains(id))
-}
-
 /// Whether the cluster itself writes the topic, as with `__consumer_offsets`.
 pub(crate) fn is_internal(topic: &Topic) -> bool {
     topic.name.starts_with("__")

@@ -9,8 +9,10 @@ use ringlog_base::shared_names::REPLAY_SUFFIX;
 use ringlog_base::{SortedMap, SortedSet, plural};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::IncidentKind;
+use ringlog_metrics::lag::TotalLag;
 
-/// A lag of up to this many records isn't reported, because the markers of transactions are never read.
+/// A lag of up to this many records isn't reported. Some consumers commit their last record instead of the next one, and
+/// an estimate may count markers.
 pub const SMALL_LAG: i64 = 5;
 
 /// An offset stands still if records have waited this long without a commit. Kafka Streams commits every 30 s.
@@ -61,11 +63,13 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let throttled: Vec<_> =
         throttled.filter(|it| it.what == "consumer_byte_rate" && is_held_back(it)).collect();
     for (group, readings) in groups {
+        // A member that has never committed may have begun anywhere. Without a member, all records wait.
         let (readings, others): (Vec<&Reading>, Vec<_>) =
-            readings.into_iter().partition(|it| it.progress.committed >= 0);
+            readings.into_iter().partition(|it| it.progress.committed >= 0 || it.progress.reader.is_empty());
         let is_refused = cannot_commit(facts, group);
         found.extend(uncommitted(group, &others).filter(|_| !is_refused));
         found.extend(ahead(group, &readings));
+        found.extend(unassigned(group, &readings, &others).filter(|_| !rebalancing.contains(group)));
         let is_throttled =
             |it: &&Reading| throttled.iter().any(|by| it.progress.client.as_ref() == Some(&by.client));
         if let Some(finding) = overrun(facts, group, &readings) {
@@ -170,12 +174,20 @@ impl Reading {
 
 /// The records that the group could read now. A group that waits at an open transaction isn't to blame for the rest.
 fn lag(Reading { progress, log, .. }: &Reading) -> i64 {
-    let end = if progress.committed <= log.stable { log.stable } else { log.end };
-    (end - progress.committed.max(log.start)).max(0)
+    log.lag_from(progress.committed).ready
+}
+
+fn total(readings: &[&Reading]) -> TotalLag {
+    readings.iter().map(|it| Some(it.log.lag_from(it.progress.committed))).collect()
 }
 
 fn records(readings: &[&Reading]) -> String {
-    plural(readings.iter().map(|it| lag(it)).sum::<i64>(), "record")
+    let total = total(readings);
+    format!(
+        "{}{}",
+        if total.is_estimate { "about " } else { "" },
+        plural(total.records.lower_bound(), "record")
+    )
 }
 
 fn partitions(readings: &[&Reading]) -> String {
@@ -244,8 +256,11 @@ fn overrun(facts: &Facts, group: &str, readings: &[&Reading]) -> Option<Finding>
             quiet_ms >= ABANDONED_MS / 2
         }
     };
-    let lost: Vec<&Reading> =
-        readings.iter().copied().filter(|it| missed(it) > SMALL_LAG && is_unread(it)).collect();
+    let lost: Vec<&Reading> = readings
+        .iter()
+        .copied()
+        .filter(|it| it.progress.committed >= 0 && missed(it) > SMALL_LAG && is_unread(it))
+        .collect();
     let topic = &lost.first()?.progress.topic;
     let count = plural(lost.iter().map(|it| missed(it)).sum::<i64>(), "record");
     Some(Kind::GroupOverrun.warning(
@@ -291,12 +306,34 @@ fn uncommitted(group: &str, readings: &[&Reading]) -> Option<Finding> {
     let reader = &waiting.first()?.progress.reader;
     let finding = Kind::GroupUncommitted.warning(
         format!("Group {group} has never committed in {}.", partitions(&waiting)),
-        format!("Its lag there is unknown, and may be up to {}.", records(&waiting)),
+        format!(
+            "Its lag there is unknown, and may be up to {}.",
+            plural(total(&waiting).records.lower_bound(), "record")
+        ),
         format!(
             "If member {reader} should have read them, look at its log for a record that it can't process."
         ),
     );
     Some(finding.at(Level::Note))
+}
+
+/// Finds partitions without a member, in topics that the members read. A group keeps its offsets in other topics too.
+fn unassigned(group: &str, readings: &[&Reading], uncommitted: &[&Reading]) -> Option<Finding> {
+    let read = readings.iter().chain(uncommitted).filter(|it| !it.progress.reader.is_empty());
+    let topics = SortedSet::from_iter(read.map(|it| &it.progress.topic));
+    let is_left = |it: &&Reading| {
+        it.progress.reader.is_empty() && topics.contains(&it.progress.topic) && standing_ms(it) >= STANDING_MS
+    };
+    let left: Vec<&Reading> = readings.iter().copied().filter(is_left).collect();
+    (!left.is_empty()).then(|| {
+        Kind::GroupStuck.warning(
+            format!("No member of group {group} reads {}.", partitions(&left)),
+            format!("Its lag there is {}.", records(&left)),
+            "Consumers with the classic protocol notice new partitions only when they refresh their metadata, by default \
+             every five minutes. Restart a member, or lower metadata.max.age.ms (in librdkafka: \
+             topic.metadata.refresh.interval.ms).",
+        )
+    })
 }
 
 /// A note, because a job that runs now and then looks the same between its runs.
@@ -321,7 +358,7 @@ fn abandoned(group: &str, readings: &[&Reading]) -> Option<Finding> {
 
 fn behind(group: &str, readings: &[&Reading]) -> Option<Finding> {
     let is_late = |it: &&Reading| is_late(it) && it.progress.settled_ms >= LATE_MS;
-    let waited_ms = readings.iter().copied().filter(is_late).map(|it| it.log.waited_ms).max()?;
+    readings.iter().copied().find(is_late)?;
     let read = |it: &&Reading| !it.progress.reader.is_empty() && lag(it) > SMALL_LAG;
     let lagging: Vec<&Reading> = readings.iter().copied().filter(read).collect();
     let sum = |of: fn(&Reading) -> f64| lagging.iter().fold(0.0, |sum, it| sum + of(it));
@@ -336,7 +373,7 @@ fn behind(group: &str, readings: &[&Reading]) -> Option<Finding> {
                 "Its lag is {} in {}. The oldest has waited for {}.",
                 records(&lagging),
                 partitions(&lagging),
-                time(waited_ms)
+                time(total(&lagging).age_ms)
             ),
             scaling_advice(readings),
         )

@@ -3,7 +3,7 @@
 //! These states are effects. Each is added to the finding that explains why the partition's broker is missing, and
 //! becomes a finding of its own only if there is no explanation.
 
-use crate::facts::{Facts, missing};
+use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, size, time};
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::condition::{Condition, PartitionNames};
@@ -91,7 +91,7 @@ fn keeps_replicas_out(finding: &Finding) -> bool {
 fn absent(partition: &Partition) -> Vec<i32> {
     let complete = || partition.in_sync.iter().chain(&partition.eligible).copied();
     match partition.leader {
-        Some(_) => missing(partition).collect(),
+        Some(_) => partition.missing().collect(),
         None if complete().next().is_some() => complete().collect(),
         None => partition.replicas.clone(),
     }

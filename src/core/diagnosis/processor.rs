@@ -2,7 +2,7 @@
 //! little about its network or its disk.
 
 use crate::delays::{DELAYING_MS, LASTING_MS, SLOW_MS};
-use crate::facts::{Facts, missing};
+use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, numbered};
 use crate::history::{is_singled_out, processor_waits, starved};
 use ringlog_metrics::condition::Condition;
@@ -52,5 +52,5 @@ fn are_late(facts: &Facts, ids: &[i32]) -> bool {
         }
         _ => false,
     });
-    is_slow || facts.partitions().any(|(_, it)| missing(it).any(|id| ids.contains(&id)))
+    is_slow || facts.partitions().any(|(_, it)| it.missing().any(|id| ids.contains(&id)))
 }

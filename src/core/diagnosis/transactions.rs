@@ -139,8 +139,8 @@ fn open_transaction(
 fn blocks_group(facts: &Facts, partitions: &PartitionNames) -> bool {
     facts.readings.iter().any(|it| {
         let (progress, log) = (&it.progress, &it.log);
-        let stands =
-            (0..=SMALL_LAG).contains(&(log.stable - progress.committed)) && log.end - log.stable > SMALL_LAG;
+        let lag = log.lag_from(progress.committed);
+        let stands = lag.ready <= SMALL_LAG && lag.records - lag.ready > SMALL_LAG;
         stands
             && progress.has_members
             && partitions.first.contains(&format!("{}-{}", progress.topic, progress.partition))

@@ -1,14 +1,24 @@
-//! Consumer lag in time: when the first record that a group hasn't read was written, and when the group will have
-//! caught up.
+//! The pace of consumer groups: when records arrived, how fast a group reads them, and whether it keeps up.
 //!
 //! `EndOffsetHistory` samples a partition's log end offset over time, and `CommitRate` samples a committed offset. The
 //! samples are kept in bounded memory, and are lost when the broker restarts.
 
 use ringlog_base::Offset;
 use ringlog_base::limits::END_OFFSET_SAMPLES_MAX;
+use ringlog_metrics::lag::Lag;
+use ringlog_metrics::layout::LogPosition;
 
 /// The period over which rates are measured.
 const WINDOW_MS: u64 = 30_000;
+
+/// How far a healthy group's commits may trail. Kafka Streams commits every 30 s by default, and consumers every 5 s.
+const COMMIT_DELAY_MS: u64 = 45_000;
+
+/// A group of any pace may be this far behind between two commits. It is the default of `max.poll.records`.
+const POLL_RECORDS: f64 = 500.0;
+
+/// A reader waits for a transaction after this time. Shorter transactions are part of the normal flow.
+const HELD_MS: u64 = 2000;
 
 /// An offset at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,22 +173,80 @@ impl CommitRate {
         self.interval_ms
     }
 
-    /// The recent rate, in records per second.
+    /// The recent rate, in offsets per second. It is 0 once a commit is overdue.
     #[must_use]
     pub fn rate(self, now_ms: u64, offset: Offset) -> f64 {
         let Some(from) = self.from else { return 0.0 };
+        if self.standing_ms(now_ms) > Some(COMMIT_DELAY_MS.max(2 * self.interval_ms)) {
+            return 0.0;
+        }
         per_second(offset.saturating_sub(from.offset), now_ms.saturating_sub(from.ms))
     }
 }
 
-/// Seconds until a group that reads at this rate has caught up with the producers. `None` if it never will at these
-/// rates.
-#[must_use]
-pub fn drained_in(lag: Offset, read_rate: f64, write_rate: f64) -> Option<f64> {
-    match read_rate - write_rate {
-        _ if lag <= 0 => Some(0.0),
-        gain if gain > 0.0 => Some(float(lag) / gain),
-        _ => None,
+/// How a group does in a partition.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Pace {
+    CaughtUp,
+    /// The lag is only what the group has read since its last commit.
+    KeepsUp,
+    /// The group will have caught up in this many seconds.
+    CatchesUp(f64),
+    Behind,
+    /// All that waits lies behind an open transaction.
+    Held,
+    /// The partition has no reader, and nobody commits.
+    Unread,
+}
+
+impl Pace {
+    /// Judges a group by the lag of its committed offset, and by the rate at which that offset advances.
+    #[must_use]
+    pub fn of(log: &LogPosition, committed: Offset, has_reader: bool, read_rate: f64) -> Self {
+        let Lag { records, ready, .. } = log.lag_from(committed);
+        // The rates count markers and gaps too, so they are compared with offsets.
+        let offsets = float(log.end.saturating_sub(committed.max(log.start)));
+        let is_recent = float(records) <= POLL_RECORDS || offsets <= read_rate * ratio(COMMIT_DELAY_MS, 1000);
+        if records == 0 {
+            Pace::CaughtUp
+        } else if ready == 0 && log.waited_ms >= HELD_MS {
+            Pace::Held
+        } else if !has_reader && read_rate <= 0.0 {
+            Pace::Unread
+        } else if is_recent && log.waited_ms <= COMMIT_DELAY_MS {
+            Pace::KeepsUp
+        } else if read_rate > log.write_rate {
+            Pace::CatchesUp(offsets / (read_rate - log.write_rate))
+        } else {
+            Pace::Behind
+        }
+    }
+
+    #[must_use]
+    pub fn keeps_up(self) -> bool {
+        matches!(self, Pace::CaughtUp | Pace::KeepsUp)
+    }
+
+    /// Seconds until the group has caught up. `None` if it won't at this pace.
+    #[must_use]
+    pub fn drain_seconds(self) -> Option<f64> {
+        match self {
+            Pace::CaughtUp | Pace::KeepsUp => Some(0.0),
+            Pace::CatchesUp(seconds) => Some(seconds),
+            Pace::Behind | Pace::Held | Pace::Unread => None,
+        }
+    }
+
+    #[must_use]
+    pub fn text(self) -> &'static str {
+        match self {
+            Pace::CaughtUp => "caught up",
+            Pace::KeepsUp => "keeps up",
+            Pace::CatchesUp(_) => "catches up",
+            Pace::Behind => "isn't catching up",
+            Pace::Held => "waits for a transaction",
+            Pace::Unread => "no member reads",
+        }
     }
 }
 
@@ -267,9 +335,37 @@ mod tests {
         }
         let read = commit_rate.rate(60_000, 2400);
         assert!((read - 40.0).abs() < 1e-9, "{read}");
-        assert_eq!(drained_in(300, read, 10.0), Some(10.0));
-        assert_eq!(drained_in(300, read, 40.0), None);
-        assert_eq!(drained_in(0, 0.0, 40.0), Some(0.0));
-        assert!(commit_rate.rate(120_000, 2400) < 20.0, "the rate falls when commits stop");
+        let pace = |write_rate| Pace::of(&LogPosition { write_rate, ..log(300, 60) }, 0, true, read);
+        assert_eq!([pace(10.0), pace(40.0)], [Pace::CatchesUp(10.0), Pace::Behind]);
+        assert!(commit_rate.rate(100_000, 2400) < 20.0, "the rate falls when commits stop");
+        assert!(commit_rate.rate(106_000, 2400) <= 0.0, "a commit is overdue");
+    }
+
+    /// A log whose first record has waited for some seconds.
+    fn log(end: Offset, seconds: u64) -> LogPosition {
+        LogPosition {
+            stable: end,
+            end,
+            waited_ms: seconds * 1000,
+            write_rate: 20.0,
+            ..LogPosition::default()
+        }
+    }
+
+    #[test]
+    fn a_group_keeps_up_only_if_it_can_have_read_its_lag_since_its_last_commit() {
+        assert_eq!(Pace::of(&log(620, 31), 0, true, 20.0), Pace::KeepsUp);
+        assert_eq!(
+            Pace::of(&log(620, 31), 0, false, 20.0),
+            Pace::KeepsUp,
+            "it assigns its partitions itself"
+        );
+        assert_eq!(Pace::of(&log(3, 25), 0, true, 0.0), Pace::KeepsUp, "it was idle");
+        assert_eq!(Pace::of(&log(3, 50), 0, true, 0.0), Pace::Behind);
+        assert_eq!(Pace::of(&log(199_835, 5), 0, true, 0.8), Pace::Behind);
+        assert_eq!(Pace::of(&log(620, 5), 0, false, 0.0), Pace::Unread);
+        assert_eq!(Pace::of(&log(620, 5), 620, false, 0.0), Pace::CaughtUp);
+        assert_eq!(Pace::of(&LogPosition { stable: 0, ..log(3, 5) }, 0, true, 20.0), Pace::Held);
+        assert_eq!(Pace::of(&LogPosition { stable: 0, ..log(3, 0) }, 0, true, 20.0), Pace::KeepsUp);
     }
 }

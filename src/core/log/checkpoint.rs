@@ -41,6 +41,8 @@ const TAG_PRODUCERS: u32 = 8;
 const TAG_SEGMENT: u32 = 9;
 const TAG_COVERED: u32 = 10;
 const TAG_PARTITION: u32 = 11;
+/// Follows `TAG_PRODUCERS`, if that doesn't tell where the last marker or gap is.
+const TAG_DENSE_FROM: u32 = 20;
 
 /// The tags within a segment's field.
 const TAG_INFO: u32 = 0;
@@ -201,6 +203,9 @@ impl Checkpoint {
         self.producers.encode(&mut w);
         self.producers.encode_undo_log(&mut w);
         put_field(&mut body, TAG_PRODUCERS, |bytes| *bytes = w.into_pieces().concat());
+        if let Some(offset) = self.producers.unencoded_dense_from() {
+            put_field(&mut body, TAG_DENSE_FROM, |bytes| put_signed(bytes, offset));
+        }
         self.segments.iter().for_each(|it| put_field(&mut body, TAG_SEGMENT, |bytes| it.encode(bytes)));
         framed(MAGIC, &body)
     }
@@ -229,6 +234,7 @@ impl Checkpoint {
                     it.producers = ProducerStates::decode(r)?;
                     it.producers.decode_undo_log(r)?;
                 }
+                TAG_DENSE_FROM => it.producers.note_sparse_below(read_signed(r)?),
                 TAG_COVERED => {
                     let chain = ChainId::decode(r)?;
                     it.covered.push(Address::decode_in_chain(r, chain)?);

@@ -1,6 +1,8 @@
 //! The log's logic without I/O: the formats of the journal, of segments and of their indexes, producer state and
-//! transactions, leader epochs, recovery and repair, retention, compaction, and the planning of background work.
+//! transactions, leader epochs, recovery and repair, retention, compaction, the counting of waiting records, and the
+//! planning of background work.
 
+pub mod census;
 pub mod checkpoint;
 mod codec;
 pub mod compact;

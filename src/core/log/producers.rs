@@ -8,7 +8,7 @@ use super::compact::LastProducerBatch;
 use super::history::Eviction;
 use super::transactions::Transactions;
 use ringlog_base::limits::PRODUCER_BATCHES_KEPT;
-use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, SortedMap, SortedSet, TransactionGuard};
+use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, SortedMap, TransactionGuard};
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,8 +49,6 @@ struct Producer {
     open: Option<Offset>,
     /// The offset of the producer's last marker.
     marker: Option<Offset>,
-    /// The offset of the producer's last commit marker, which consumer lag skips. Snapshots don't include it.
-    commit_marker: Option<Offset>,
     /// The epoch of the transaction coordinator that wrote the last marker; -1 without a marker.
     coordinator_epoch: i32,
     /// The producer's batches below this offset are saved in an undo record. The offset isn't stored; after a restart a
@@ -74,7 +72,6 @@ impl Producer {
             last_write_ms,
             open: None,
             marker: None,
-            commit_marker: None,
             coordinator_epoch: -1,
             saved_below: 0,
         }
@@ -147,6 +144,8 @@ pub struct ProducerStates {
     finalized: Offset,
     /// The number of undo records made for displaced batches since old undo records were last dropped.
     displacements: usize,
+    /// No marker and no copied gap lies at or after this offset. Unlike `Producer::marker`, it outlives the producers.
+    dense_from: Offset,
 }
 
 impl PartialEq for ProducerStates {
@@ -311,11 +310,11 @@ impl ProducerStates {
     pub fn apply_marker(&mut self, meta: &BatchMeta, marker: EndMarker, offset: Offset, now_ms: i64) {
         let id = meta.producer_id;
         self.push_undo_record(offset, id);
+        self.note_sparse_below(offset + 1);
         let producer = self.producers.entry(id).or_insert_with(|| Producer::new(meta.producer_epoch));
         producer.advance_epoch(meta.producer_epoch);
         producer.last_write_ms = now_ms;
         producer.marker = Some(offset);
-        producer.commit_marker = marker.committed.then_some(offset).or(producer.commit_marker);
         producer.coordinator_epoch = marker.coordinator_epoch;
         if let Some(first) = producer.open.take() {
             self.transactions.end(id, first, offset, marker.committed);
@@ -378,6 +377,7 @@ impl ProducerStates {
         }
         let open = self.producers.values().filter_map(|producer| producer.open).collect();
         self.transactions.truncate_end(offset, open);
+        self.dense_from = self.dense_from.min(offset);
     }
 
     /// The transactions in the partition.
@@ -386,24 +386,15 @@ impl ProducerStates {
         &self.transactions
     }
 
-    /// Skips the markers and aborted transactions from `from` on, and returns the offset after them, at most `upto`.
-    /// The result is an estimate: it also passes the records of other producers within an aborted transaction, and
-    /// knows only the last commit marker of each producer.
+    /// From this offset on, each offset has a record that is neither a marker nor aborted, unless it was compacted here.
     #[must_use]
-    pub fn skip_aborted(&self, from: Offset, upto: Offset) -> Offset {
-        /// Bounds the work for one reader.
-        const STEPS_MAX: usize = 1000;
-        let mut at = from;
-        if at < upto {
-            let markers = self.producers.values().flat_map(|it| [it.marker, it.commit_marker]).flatten();
-            let markers: SortedSet<Offset> = markers.filter(|marker| (from..upto).contains(marker)).collect();
-            for _ in 0..STEPS_MAX {
-                let aborted = self.transactions.aborted(at, at + 1).next().map(|it| it.last_offset);
-                let Some(last) = aborted.or(markers.get(&at).copied()) else { break };
-                at = last + 1;
-            }
-        }
-        at.min(upto)
+    pub fn dense_from(&self) -> Offset {
+        self.dense_from
+    }
+
+    /// Records that some offset below `end` has a marker, or no record.
+    pub fn note_sparse_below(&mut self, end: Offset) {
+        self.dense_from = self.dense_from.max(end);
     }
 
     /// Removes state about records below the new log start offset.

@@ -9,6 +9,7 @@ use ringlog_base::{
 use ringlog_log::producers::ProducerInfo;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker, InvalidRecord, RecordRequirements};
+use ringlog_wire::generated::list_offsets_response::ReaderLag;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub enum PartitionOp {
         any_replica: bool,
         patience: Patience,
     },
+    /// Count the records that wait for readers at these committed offsets.
+    Lag(Vec<Offset>),
     /// Advance the log start offset. -1 means up to the high watermark.
     DeleteRecords {
         /// The first offset to keep.
@@ -208,6 +211,8 @@ pub enum PartitionReply {
         /// The leader epoch at that offset; -1 if unknown.
         leader_epoch: LeaderEpoch,
     },
+    /// Reply to `Lag`, in the order of its offsets.
+    Lag { error: ErrorCode, lags: Vec<ReaderLag> },
     /// Reply to `DeleteRecords`.
     Deleted {
         error: ErrorCode,

@@ -329,7 +329,11 @@ impl ReplicaLog {
         let follows = base_offset >= self.end
             && meta.last_offset_delta >= 0
             && (self.last_epoch()..=self.epoch).contains(&leader_epoch);
+        let has_gap = meta.lacks_records_from(self.end);
         self.end = meta.last_offset().checked_add(1).filter(|_| follows)?;
+        if has_gap {
+            self.producers.note_sparse_below(self.end);
+        }
         self.epochs.assign(leader_epoch, base_offset);
         let at_ms = match self.writer {
             Writer::Clients | Writer::Nobody => now_ms,

@@ -9,7 +9,9 @@ use ringlog_base::memory::PoolKind;
 use ringlog_base::{NodeId, SortedSet};
 use ringlog_conf::{BrokerConf, Listener};
 use ringlog_console::{Console, Query, Relay, asset, index};
+use ringlog_group::lag::Pace;
 use ringlog_http::{Audience, Page, PageRequest, Route, User};
+use ringlog_metrics::lag::Gap;
 use ringlog_metrics::{HistogramSnapshot, Registry};
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::NodeHandle;
@@ -253,15 +255,9 @@ fn lag(node: &dyn NodeHandle, group: Option<&str>, sight: &Sight) -> Value {
         // A group whose coordinator is loading, or has no leader, looks like a group without offsets.
         let lag = of_group(node, group).and_then(|it| it.within(group, sight));
         let lag = lag.unwrap_or_else(|| GroupLag { is_cut: true, ..GroupLag::default() });
-        let unknown = lag.unknown.iter().map(|(it, gap)| {
-            json!({
-                "topic": &*it.topic, "partition": it.partition, "committed": (it.offset >= 0).then_some(it.offset),
-                "records": null, "reader": &*it.reader, "keeps_up": false, "problem": gap.text(),
-            })
-        });
-        let known = lag.known.iter().map(partition_lag).chain(lag.shared.iter().map(shares::partition_json));
+        let shared = lag.shared.iter().map(shares::partition_json);
         let mut all = group_lag(&lag);
-        all["partitions"] = unknown.chain(known).collect();
+        all["partitions"] = lag.partitions.iter().map(partition_lag).chain(shared).collect();
         return all;
     }
     let Lags { groups, is_partial } = query_lag(node, LagScope::Cluster);
@@ -273,23 +269,26 @@ fn lag(node: &dyn NodeHandle, group: Option<&str>, sight: &Sight) -> Value {
 }
 
 fn group_lag(lag: &GroupLag) -> Value {
-    let topics = lag.known.iter().map(|it| &*it.topic).chain(lag.shared.iter().map(|it| &*it.topic));
-    let topics = Vec::from_iter(topics.chain(lag.unknown.iter().map(|(it, _)| &*it.topic)));
-    let records = lag.records();
+    let topics =
+        lag.partitions.iter().map(|it| &*it.commit.topic).chain(lag.shared.iter().map(|it| &*it.topic));
+    let (topics, total) = (Vec::from_iter(topics), lag.total());
     json!({
-        "records": records.lower_bound(), "at_least": records.exact().is_none(), "ms": lag.waited_ms(),
-        "ms_at_least": records.exact().is_none() || lag.known.iter().any(|it| it.behind.is_at_least),
-        "partitions": topics.len(), "unknown": lag.unknown.len(), "topics": SortedSet::from_iter(topics),
-        "keeps_up": lag.keeps_up(),
+        "records": total.records.lower_bound(), "at_least": total.records.exact().is_none(),
+        "estimated": total.is_estimate, "ms": total.age_ms, "ms_at_least": !total.is_age_known,
+        "partitions": topics.len(), "unknown": lag.partitions.iter().filter(|it| it.lag().is_err()).count(),
+        "topics": SortedSet::from_iter(topics), "keeps_up": lag.keeps_up(),
     })
 }
 
-fn partition_lag(lag: &PartitionLag) -> Value {
+fn partition_lag(it: &PartitionLag) -> Value {
+    let (commit, lag) = (&it.commit, it.lag().ok());
     json!({
-        "topic": lag.topic, "partition": lag.partition, "committed": Some(lag.committed).filter(|it| *it >= 0), "end": lag.behind.end,
-        "records": lag.records(), "ms": lag.behind.waited_ms, "at_least": lag.behind.is_at_least,
-        "read_rate": lag.read_rate, "write_rate": lag.behind.rate, "drain_seconds": lag.drain_seconds(),
-        "reader": lag.reader, "keeps_up": lag.keeps_up(),
+        "topic": &*commit.topic, "partition": commit.partition, "committed": (commit.offset >= 0).then_some(commit.offset),
+        "end": it.log.map(|log| log.end), "records": lag.map(|lag| lag.records),
+        "estimated": lag.is_some_and(|lag| lag.is_estimate), "ms": lag.map(|lag| lag.age_ms),
+        "at_least": lag.is_some_and(|lag| !lag.is_age_known), "read_rate": commit.rate,
+        "write_rate": it.log.map(|log| log.write_rate), "drain_seconds": it.drain_seconds(), "reader": &*commit.reader,
+        "keeps_up": it.keeps_up(), "pace": it.pace().map(Pace::text), "problem": it.lag().err().map(Gap::text),
     })
 }
 

@@ -1,5 +1,6 @@
 //! Collects the facts that nodes report, and has them judged (`docs/internals/design/tools.md`).
 
+use crate::lag::{LagScope, Lags, PartitionLag, log_positions, query_lag};
 use crate::{activity, shares};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::LAG_SERIES_MAX;
@@ -21,7 +22,8 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
     let until = Instant::now() + SLICES_TIME;
     let facts = std::thread::scope(|threads| {
         let activity = threads.spawn(|| activity::measure(node));
-        let readings = threads.spawn(|| readings(node, &|query| node.ask_cluster(query), until));
+        let progress = threads.spawn(|| progress(&|query| node.ask_cluster(query), until));
+        let lags = threads.spawn(|| query_lag(node, LagScope::Consumers));
         let shares = threads.spawn(|| shares::query(&|query| node.ask_cluster(query)));
         let sizes = threads.spawn(|| sizes(node, until));
         let mut facts = conditions(&|query| node.ask_cluster(query));
@@ -38,7 +40,11 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
                 partition.bytes = of_topic.and_then(|it| it.get(&partition.index)).copied().unwrap_or(0);
             }
         }
-        let (readings, activity) = (readings.join().unwrap_or_default(), activity.join().unwrap_or_default());
+        let (lags, activity) = (lags.join().unwrap_or_default(), activity.join().unwrap_or_default());
+        if lags.groups.values().any(|it| it.is_cut) {
+            facts.unknown.push(format!("the lag of some groups (a broker doesn't answer, or they have over {LAG_SERIES_MAX} partitions)"));
+        }
+        let readings = readings(node, &progress.join().unwrap_or_default(), &lags);
         Facts { readings, shares: shares.join().unwrap_or_default(), activity, ..facts }
     });
     Report::new(&facts, wall_ms())
@@ -46,9 +52,9 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
 
 /// Writes the metrics about this node's conditions, the groups that it coordinates and the share partitions that it
 /// leads. Problems of other nodes are left to those, so that an alert names the right instance.
-pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
+pub(crate) fn write_metrics(node: &dyn NodeHandle, lags: &Lags, text: &mut MetricsText) {
     let ask = |query: &Query| node.ask(query);
-    let readings = readings(node, &ask, Instant::now() + SLICES_TIME);
+    let readings = readings(node, &progress(&ask, Instant::now() + SLICES_TIME), lags);
     let mut facts = Facts { readings, shares: shares::query(&ask), ..conditions(&ask) };
     facts.writers = writers(node, &facts);
     shares::write_metrics(&facts.shares, text);
@@ -170,8 +176,8 @@ fn sizes(node: &dyn NodeHandle, until: Instant) -> SortedMap<String, SortedMap<i
     }
 }
 
-/// The committed offsets of the coordinators that `ask` reaches, with the offsets of their partitions.
-fn readings(node: &dyn NodeHandle, ask: Ask<'_>, until: Instant) -> Vec<Reading> {
+/// What the coordinators that `ask` reaches have seen of their committed offsets.
+fn progress(ask: Ask<'_>, until: Instant) -> Vec<ReadProgress> {
     let mut all: Vec<ReadProgress> = Vec::new();
     for skip in (0..LAG_SERIES_MAX).step_by(SLICE) {
         let mut has_more = false;
@@ -184,22 +190,25 @@ fn readings(node: &dyn NodeHandle, ask: Ask<'_>, until: Instant) -> Vec<Reading>
             break;
         }
     }
-    let mut readings = Vec::new();
-    for slice in all.chunks(SLICE) {
-        let mut logs = SortedMap::new();
-        for answer in node.ask_cluster(&Query::Positions(slice.iter().map(position).collect())) {
-            if let Answer::Positions(list) = answer {
-                logs.extend(list);
+    all
+}
+
+/// Joins the progress of each partition with its lag.
+fn readings(node: &dyn NodeHandle, progress: &[ReadProgress], lags: &Lags) -> Vec<Reading> {
+    let by_place =
+        SortedMap::from_iter(progress.iter().map(|it| ((&*it.group, &*it.topic, it.partition), it)));
+    let by_group = SortedMap::from_iter(progress.iter().map(|it| (&*it.group, it)));
+    let reading = |PartitionLag { commit, log }: &PartitionLag| {
+        let progress = match by_place.get(&(&*commit.group, &*commit.topic, commit.partition)) {
+            Some(&it) => ReadProgress { committed: commit.offset, ..it.clone() },
+            None if commit.offset < 0 && commit.reader.is_empty() => {
+                by_group.get(&*commit.group)?.unread(&commit.topic, commit.partition)
             }
-        }
-        let reading = |(index, log)| {
-            Some(Reading { progress: ReadProgress::clone(slice.get::<usize>(index)?), log, fetched: None })
+            None => return None,
         };
-        readings.extend(logs.into_iter().filter_map(reading));
-        if Instant::now() > until {
-            break;
-        }
-    }
+        Some(Reading { progress, log: (*log)?, fetched: None })
+    };
+    let mut readings = Vec::from_iter(lags.partitions().filter_map(reading));
     add_fetch_offsets(node, &mut readings);
     readings
 }
@@ -232,23 +241,13 @@ fn position(it: &ReadProgress) -> ReadPosition {
 fn missed_logs(node: &dyn NodeHandle, facts: &Facts) -> SortedMap<(String, i32), LogPosition> {
     let missed = facts.nodes.values().flatten().filter_map(|condition| {
         let Condition::Incident(it) = condition else { return None };
-        Some(ReadPosition {
-            offset: it.detail.offset?,
-            partition: it.detail.partition?,
-            topic: it.name.as_str().into(),
-        })
+        it.detail
+            .offset
+            .and(it.detail.partition)
+            .map(|index| ReadPosition::at_end(it.name.as_str().into(), index))
     });
-    let (missed, mut logs) = (Vec::from_iter(missed.take(SLICE)), SortedMap::new());
-    if missed.is_empty() {
-        return logs;
-    }
-    for answer in node.ask_cluster(&Query::Positions(missed.clone())) {
-        let Answer::Positions(list) = answer else { continue };
-        for (index, log) in list {
-            logs.extend(missed.get(index).map(|it| ((it.topic.to_string(), it.partition), log)));
-        }
-    }
-    logs
+    let logs = log_positions(node, missed.take(SLICE).collect());
+    logs.into_iter().map(|(it, log)| ((it.topic.to_string(), it.partition), log)).collect()
 }
 
 #[cfg(test)]
@@ -274,7 +273,7 @@ mod tests {
             if is_asked { Answer::Conditions(NodeConditions { node: 1, list }) } else { Answer::NotYet }
         };
         let mut text = MetricsText::new(TextFormat::Prometheus);
-        write_metrics(&FakeNode { shard, ..STARTING }, &mut text);
+        write_metrics(&FakeNode { shard, ..STARTING }, &Lags::default(), &mut text);
         let text = text.finish();
         let expected = [
             "ringlog_findings{kind=\"certificate\",level=\"error\"} 1",

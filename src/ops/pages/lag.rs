@@ -1,20 +1,22 @@
-//! The lag of consumer groups, for operators: `ringlog group lag GROUP` and the metrics `ringlog_group_*`.
+//! The lag of consumer groups, for the console, the metrics, the findings and `ringlog group lag --admin`.
 //!
-//! The shard of a group's coordinator has the committed offsets, and the shards of the partitions have the log ends.
+//! The shard of a group's coordinator has the committed offsets, and the shards of the partitions count the records.
 //! Shards are therefore queried twice: first for the committed offsets, then for the lag of each.
 
 use crate::shares;
 use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
-use ringlog_base::{Offset, Order, SortedMap, SortedSet};
+use ringlog_base::{Order, SortedMap, SortedSet};
 use ringlog_group::CommittedOffset;
-use ringlog_group::lag::drained_in;
+use ringlog_group::lag::Pace;
+use ringlog_metrics::MetricsText;
 use ringlog_metrics::families::{
-    GROUP_DRAIN_SECONDS, GROUP_LAG_RECORDS, GROUP_LAG_SECONDS, GROUP_LAG_UNKNOWN,
+    GROUP_DRAIN_SECONDS, GROUP_LAG_ESTIMATED, GROUP_LAG_RECORDS, GROUP_LAG_SECONDS, GROUP_LAG_UNKNOWN,
 };
+use ringlog_metrics::lag::{Gap, Lag, TotalLag};
+use ringlog_metrics::layout::LogPosition;
 use ringlog_metrics::shares::ShareStatus;
-use ringlog_metrics::{MetricsText, Sum};
-use ringlog_peer::query::{Answer, ConsumerLag, NodeHandle, Query, ReadPosition, SLICE};
+use ringlog_peer::query::{Answer, NodeHandle, Query, ReadPosition, SLICE};
 use ringlog_security::acl::Sight;
 use std::fmt::{Display, Write};
 use std::time::{Duration, Instant};
@@ -22,80 +24,49 @@ use std::time::{Duration, Instant};
 /// Other brokers are asked for no further lag after this time. Each query takes 3 s while a broker hangs.
 const OTHERS_TIME: Duration = Duration::from_millis(2500);
 
-/// How far a healthy group's commits may trail. Kafka Streams commits every 30 s by default, and consumers every 5 s.
-const COMMIT_DELAY_MS: u64 = 45_000;
+/// The pauses before leaders that are still counting are asked again. Their estimates stand after the last one.
+const COUNTING_PAUSES_MS: [u64; 7] = [2, 10, 30, 100, 200, 300, 400];
 
-/// A committed offset and its lag.
+/// Begins the summary of a page that couldn't cover all partitions.
+const PARTIAL: &str = "\nthe lag is ";
+
+/// A group's offset in a partition, and what the leader has answered.
 pub(crate) struct PartitionLag {
-    pub(crate) group: String,
-    pub(crate) topic: String,
-    pub(crate) partition: i32,
-    pub(crate) committed: Offset,
-    pub(crate) read_rate: f64,
-    pub(crate) reader: String,
-    pub(crate) behind: ConsumerLag,
+    pub(crate) commit: CommittedOffset,
+    pub(crate) log: Option<LogPosition>,
 }
 
 impl PartitionLag {
-    fn new(commit: &CommittedOffset, behind: ConsumerLag) -> Self {
-        PartitionLag {
-            group: commit.group.to_string(),
-            topic: commit.topic.to_string(),
-            partition: commit.partition,
-            committed: commit.offset,
-            read_rate: commit.rate,
-            reader: commit.reader.to_string(),
-            behind,
-        }
+    pub(crate) fn lag(&self) -> Result<Lag, Gap> {
+        Lag::of(self.commit.offset, !self.commit.reader.is_empty(), self.log.as_ref())
     }
 
-    pub(crate) fn records(&self) -> Offset {
-        (self.behind.end - self.behind.first.unwrap_or(self.committed.max(0))).max(0)
+    /// `None` if the lag is unknown.
+    pub(crate) fn pace(&self) -> Option<Pace> {
+        let CommittedOffset { offset, reader, rate, .. } = &self.commit;
+        self.lag().ok()?;
+        Some(Pace::of(self.log.as_ref()?, *offset, !reader.is_empty(), *rate))
     }
 
-    /// Whether the lag is only what the group has read since its last commit.
     pub(crate) fn keeps_up(&self) -> bool {
-        let is_reading = self.read_rate > 0.0 || !self.reader.is_empty();
-        self.records() == 0
-            || is_reading && self.behind.waited_ms <= COMMIT_DELAY_MS && !self.behind.is_at_least
+        self.pace().is_some_and(Pace::keeps_up)
     }
 
-    /// A group that keeps up reads exactly as fast as producers write, and has nothing to catch up with.
     pub(crate) fn drain_seconds(&self) -> Option<f64> {
-        if self.keeps_up() { Some(0.0) } else { drained_in(self.records(), self.read_rate, self.behind.rate) }
-    }
-}
-
-/// Why the lag of a partition is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Gap {
-    /// The partition has records, and only its reader knows where it has begun.
-    NoCommit,
-    NoAnswer,
-}
-
-impl Gap {
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Gap::NoCommit => "the group has never committed there",
-            Gap::NoAnswer => "no leader reports the lag",
-        }
+        self.pace()?.drain_seconds()
     }
 
-    fn label(self) -> &'static str {
-        match self {
-            Gap::NoCommit => "no_commit",
-            Gap::NoAnswer => "no_answer",
-        }
+    fn labels(&self) -> [(&'static str, &dyn Display); 3] {
+        [("group", &self.commit.group), ("topic", &self.commit.topic), ("partition", &self.commit.partition)]
     }
 }
 
 /// The partitions that a group of any type reads.
 #[derive(Default)]
 pub(crate) struct GroupLag {
-    pub(crate) known: Vec<PartitionLag>,
+    /// Sorted by topic and partition. A share group has only those here whose leaders haven't answered.
+    pub(crate) partitions: Vec<PartitionLag>,
     pub(crate) shared: Vec<ShareStatus>,
-    pub(crate) unknown: Vec<(CommittedOffset, Gap)>,
     /// The group may have further partitions.
     pub(crate) is_cut: bool,
 }
@@ -103,39 +74,25 @@ pub(crate) struct GroupLag {
 impl GroupLag {
     /// The part that a user may see, if the user may see the group.
     pub(crate) fn within(mut self, group: &str, sight: &Sight) -> Option<Self> {
-        self.known.retain(|it| sight.has_topic(&it.topic));
+        self.partitions.retain(|it| sight.has_topic(&it.commit.topic));
         self.shared.retain(|it| sight.has_topic(&it.topic));
-        self.unknown.retain(|(it, _)| sight.has_topic(&it.topic));
         sight.has_group(group).then_some(self)
     }
 
-    pub(crate) fn records(&self) -> Sum {
-        let shared = self.shared.iter().map(|it| it.progress.lag.cast_signed());
-        let gap = (self.is_cut || !self.unknown.is_empty()).then_some(None);
-        self.known.iter().map(PartitionLag::records).chain(shared).map(Some).chain(gap).collect()
-    }
-
-    /// How long the oldest record of the known partitions has waited.
-    pub(crate) fn waited_ms(&self) -> Option<u64> {
-        self.known.iter().map(|it| it.behind.waited_ms).chain(self.shared.iter().map(|it| it.oldest_ms)).max()
+    pub(crate) fn total(&self) -> TotalLag {
+        let shared = |it: &ShareStatus| Lag {
+            records: it.progress.lag.cast_signed(),
+            age_ms: it.oldest_ms,
+            ..Lag::NONE
+        };
+        let known = self.partitions.iter().map(|it| it.lag().ok());
+        known.chain(self.shared.iter().map(shared).map(Some)).chain(self.is_cut.then_some(None)).collect()
     }
 
     pub(crate) fn keeps_up(&self) -> bool {
-        self.records().exact().is_some()
-            && self.known.iter().all(PartitionLag::keeps_up)
+        !self.is_cut
+            && self.partitions.iter().all(PartitionLag::keeps_up)
             && self.shared.iter().all(shares::keeps_up)
-    }
-
-    fn add(&mut self, commit: &CommittedOffset, behind: Option<ConsumerLag>) {
-        match behind {
-            None => self.unknown.push((commit.clone(), Gap::NoAnswer)),
-            Some(behind) if commit.offset >= 0 => self.known.push(PartitionLag::new(commit, behind)),
-            // Even a reader at the start of the log has no record to read.
-            Some(behind) if behind.first.is_some_and(|first| first >= behind.end) => {}
-            // Nobody has begun, so all records wait.
-            Some(behind) if commit.reader.is_empty() => self.known.push(PartitionLag::new(commit, behind)),
-            Some(_) => self.unknown.push((commit.clone(), Gap::NoCommit)),
-        }
     }
 }
 
@@ -151,6 +108,10 @@ impl Lags {
         self.groups.entry(group.to_owned()).or_default()
     }
 
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = &PartitionLag> {
+        self.groups.values().flat_map(|group| &group.partitions)
+    }
+
     /// Adds what the leaders report about share groups. `expected` has the partitions that the coordinators have listed.
     fn add_shared(&mut self, reported: Vec<ShareStatus>, expected: Vec<CommittedOffset>) {
         let places = SortedSet::from_iter(
@@ -158,7 +119,9 @@ impl Lags {
         );
         for it in expected {
             let is_reported = places.contains(&(it.group.to_string(), it.topic.to_string(), it.partition));
-            self.of(&it.group).unknown.extend((!is_reported).then_some((it, Gap::NoAnswer)));
+            self.of(&it.group)
+                .partitions
+                .extend((!is_reported).then_some(PartitionLag { commit: it, log: None }));
         }
         for status in reported {
             let unlisted = GroupLag { is_cut: self.is_partial, ..GroupLag::default() };
@@ -174,6 +137,8 @@ pub(crate) enum LagScope<'a> {
     Group(&'a str),
     /// All groups whose coordinator is on this broker, without the positions of share groups.
     ThisBroker,
+    /// All groups of the cluster, without the positions of share groups.
+    Consumers,
     /// All groups of the cluster.
     Cluster,
 }
@@ -183,18 +148,21 @@ pub(crate) fn query_lag(node: &dyn NodeHandle, scope: LagScope<'_>) -> Lags {
     let mut lags = Lags::default();
     let listed = committed_offsets(node, scope, &mut lags).into_iter();
     let (shared, commits): (Vec<_>, Vec<_>) = listed.partition(|it| it.offset == CommittedOffset::AT_LEADER);
-    let until = Instant::now() + OTHERS_TIME;
-    for commits in commits.chunks(SLICE) {
-        for (commit, behind) in commits.iter().zip(consumer_lags(node, commits, until)) {
-            lags.of(&commit.group).add(commit, behind);
-        }
+    let position = |it: &CommittedOffset| ReadPosition {
+        topic: it.topic.clone(),
+        partition: it.partition,
+        offset: it.offset,
+    };
+    let (logs, is_consumer) =
+        (log_positions(node, commits.iter().map(position).collect()), !commits.is_empty());
+    for commit in commits {
+        let log = logs.get(&position(&commit)).copied();
+        lags.of(&commit.group).partitions.push(PartitionLag { commit, log });
     }
     match scope {
         LagScope::Cluster => lags.add_shared(shares::query(&|query| node.ask_cluster(query)), shared),
-        LagScope::Group(group) if commits.is_empty() => {
-            lags.add_shared(shares::of_group(node, group), shared)
-        }
-        LagScope::Group(_) | LagScope::ThisBroker => {}
+        LagScope::Group(group) if !is_consumer => lags.add_shared(shares::of_group(node, group), shared),
+        LagScope::Group(_) | LagScope::ThisBroker | LagScope::Consumers => {}
     }
     lags
 }
@@ -213,7 +181,7 @@ fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>, lags: &mut Lags
         |answer: &Answer| matches!(answer, Answer::CommittedOffsets(slice) if !slice.is_empty());
     // The open groups are those with which the last chunks end, and which may go on in the next chunks.
     let (mut commits, mut open, mut cut) = (SortedMap::new(), Vec::new(), Vec::new());
-    let mut asks_others = scope == LagScope::Cluster;
+    let mut asks_others = matches!(scope, LagScope::Cluster | LagScope::Consumers);
     for skip in (0..LAG_SERIES_MAX).step_by(SLICE) {
         let query = Query::CommittedOffsets { group: group.map(Into::into), skip };
         let mut answers = node.ask(&query);
@@ -255,34 +223,40 @@ fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>, lags: &mut Lags
     commits.into_values().collect()
 }
 
-/// Queries the lag of each offset. `None` if the partition's leader doesn't answer.
-fn consumer_lags(
+/// What the leaders answer for these positions.
+pub(crate) fn log_positions(
     node: &dyn NodeHandle,
-    commits: &[CommittedOffset],
-    until: Instant,
-) -> Vec<Option<ConsumerLag>> {
-    let position = |it: &CommittedOffset| ReadPosition {
-        topic: it.topic.clone(),
-        partition: it.partition,
-        offset: it.offset,
-    };
-    let query = Query::Lag(commits.iter().map(position).collect());
-    let mut lags = vec![None; commits.len()];
-    keep_latest(&mut lags, node.ask(&query));
-    if lags.contains(&None) && Instant::now() < until {
-        keep_latest(&mut lags, node.ask_other_brokers(&query));
+    wanted: SortedSet<ReadPosition>,
+) -> SortedMap<ReadPosition, LogPosition> {
+    let (mut open, mut found) = (Vec::from_iter(wanted), SortedMap::new());
+    let (until, mut pauses) = (Instant::now() + OTHERS_TIME, COUNTING_PAUSES_MS.into_iter());
+    loop {
+        for slice in open.chunks(SLICE) {
+            let (query, mut logs) = (Query::Positions(slice.to_vec()), vec![None; slice.len()]);
+            keep_latest(&mut logs, node.ask(&query));
+            if logs.contains(&None) && Instant::now() < until {
+                keep_latest(&mut logs, node.ask_other_brokers(&query));
+            }
+            found.extend(slice.iter().zip(logs).filter_map(|(position, log)| Some((position.clone(), log?))));
+        }
+        open.retain(|it| found.get(it).and_then(|log| log.lag).is_some_and(|lag| lag.is_counting));
+        match pauses.next() {
+            Some(ms) if !open.is_empty() && Instant::now() < until => {
+                std::thread::sleep(Duration::from_millis(ms))
+            }
+            _ => return found,
+        }
     }
-    lags
 }
 
 /// Keeps, for each partition, the answer with the highest log end offset. It is the most recent, because a former
 /// leader may answer too.
-fn keep_latest(lags: &mut [Option<ConsumerLag>], answers: Vec<Answer>) {
+fn keep_latest(logs: &mut [Option<LogPosition>], answers: Vec<Answer>) {
     for answer in answers {
-        let Answer::Lag(list) = answer else { continue };
-        for (index, lag) in list {
-            if let Some(known) = lags.get_mut(index).filter(|known| known.is_none_or(|it| it.end < lag.end)) {
-                *known = Some(lag);
+        let Answer::Positions(list) = answer else { continue };
+        for (index, log) in list {
+            if let Some(known) = logs.get_mut(index).filter(|known| known.is_none_or(|it| it.end < log.end)) {
+                *known = Some(log);
             }
         }
     }
@@ -291,19 +265,23 @@ fn keep_latest(lags: &mut [Option<ConsumerLag>], answers: Vec<Answer>) {
 /// Returns the page about a group. `None` if the group reads nothing.
 pub(crate) fn page(node: &dyn NodeHandle, group: &str, sight: &Sight) -> Option<String> {
     let lag = of_group(node, group)?.within(group, sight)?;
-    let mut out = shares::table(&lag.shared).unwrap_or_else(|| table(&lag.known));
-    let drained =
-        lag.known.iter().map(PartitionLag::drain_seconds).try_fold(0.0f64, |most, one| Some(most.max(one?)));
-    let drained =
-        drained.map_or_else(|| "never, at this pace".to_owned(), |seconds| format!("in {seconds:.1} s"));
-    let longest = tenths(lag.waited_ms().unwrap_or(0));
-    let _ = match lag.records() {
-        sum @ Sum::AtLeast(_) => writeln!(out, "\nthe lag is {sum}"),
-        sum if !lag.shared.is_empty() => writeln!(out, "\n{sum} records aren't finished"),
-        sum => writeln!(out, "\n{sum} records behind, the oldest for {longest} s; drained {drained}"),
+    let (mut out, total) =
+        (shares::table(&lag.shared).unwrap_or_else(|| table(&lag.partitions)), lag.total());
+    let _ = if total.records.exact().is_none() {
+        writeln!(out, "{PARTIAL}{total}")
+    } else if lag.shared.is_empty() {
+        let mut drains = lag.partitions.iter().map(PartitionLag::drain_seconds);
+        let drained = drains.try_fold(0.0f64, |most, one| Some(most.max(one?)));
+        let drained =
+            drained.map_or_else(|| "never, at this pace".to_owned(), |seconds| format!("in {seconds:.1} s"));
+        writeln!(out, "\n{total} records behind, the oldest for {} s; drained {drained}", age(total))
+    } else {
+        writeln!(out, "\n{total} records aren't finished")
     };
-    for (it, gap) in &lag.unknown {
-        let _ = writeln!(out, "{}-{}: {}", printable(&it.topic), it.partition, gap.text());
+    for it in &lag.partitions {
+        if let Err(gap) = it.lag() {
+            let _ = writeln!(out, "{}-{}: {}", printable(&it.commit.topic), it.commit.partition, gap.text());
+        }
     }
     if lag.is_cut {
         let _ = writeln!(
@@ -314,67 +292,73 @@ pub(crate) fn page(node: &dyn NodeHandle, group: &str, sight: &Sight) -> Option<
     Some(out)
 }
 
+/// Whether the page about a group's lag covers all its partitions.
+#[must_use]
+pub fn is_whole_lag(page: &str) -> bool {
+    !page.contains(PARTIAL)
+}
+
+/// The partitions whose lag is known.
 fn table(list: &[PartitionLag]) -> String {
-    let width = list.iter().map(|lag| lag.topic.len()).max().unwrap_or(0).max("topic".len());
+    let width = list.iter().map(|it| it.commit.topic.len()).max().unwrap_or(0).max("topic".len());
     let mut out = String::new();
     let _ = writeln!(
         out,
-        "{:<width$} {:>9} {:>12} {:>12} {:>10} {:>10} {:>10} {:>10} {:>10}  reader",
+        "{:<width$} {:>9} {:>12} {:>12} {:>14} {:>10} {:>10} {:>10} {:>10}  reader",
         "topic", "partition", "committed", "end", "lag", "lag s", "read/s", "written/s", "drained in"
     );
-    for lag in list {
-        let ConsumerLag { end, waited_ms, is_at_least, rate, .. } = lag.behind;
-        let waited = format!("{}{}", if is_at_least { ">=" } else { "" }, tenths(waited_ms));
+    for it in list {
+        let (Ok(lag), Some(LogPosition { end, write_rate, .. })) = (it.lag(), it.log) else { continue };
+        let (CommittedOffset { topic, partition, offset, rate, reader, .. }, lag) =
+            (&it.commit, TotalLag::from(Some(lag)));
         let drained =
-            lag.drain_seconds().map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s"));
+            it.drain_seconds().map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s"));
         let _ = writeln!(
             out,
-            "{:<width$} {:>9} {:>12} {end:>12} {:>10} {waited:>10} {:>10.1} {rate:>10.1} {drained:>10}  {}",
-            printable(&lag.topic),
-            lag.partition,
-            if lag.committed < 0 { "-".to_owned() } else { lag.committed.to_string() },
-            lag.records(),
-            lag.read_rate,
-            printable(&lag.reader)
+            "{:<width$} {partition:>9} {:>12} {end:>12} {:>14} {:>10} {rate:>10.1} {write_rate:>10.1} {drained:>10}  {}",
+            printable(topic),
+            if *offset < 0 { "-".to_owned() } else { offset.to_string() },
+            lag.to_string(),
+            age(lag),
+            printable(reader)
         );
     }
     out
+}
+
+fn age(lag: TotalLag) -> String {
+    format!("{}{}", if lag.is_age_known { "" } else { ">=" }, tenths(lag.age_ms))
 }
 
 fn tenths(ms: u64) -> String {
     format!("{}.{}", ms / 1000, ms % 1000 / 100)
 }
 
-/// Writes the lag of all groups whose coordinators are on this broker.
-pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
-    let Lags { groups, is_partial } = query_lag(node, LagScope::ThisBroker);
+pub(crate) fn write_metrics(lags: &Lags, text: &mut MetricsText) {
     let mut samples = text.family(GROUP_LAG_UNKNOWN);
-    for (it, gap) in groups.values().flat_map(|group| &group.unknown) {
-        samples.sample(
-            &[
-                ("group", &it.group),
-                ("topic", &it.topic),
-                ("partition", &it.partition),
-                ("reason", &gap.label()),
-            ],
-            1,
-        );
+    for (it, gap) in lags.partitions().filter_map(|it| Some((it, it.lag().err()?))) {
+        samples.sample(&[&it.labels()[..], &[("reason", &gap.label())]].concat(), 1);
     }
-    if is_partial {
+    if lags.is_partial {
         samples.sample(&[("reason", &"not_listed")], 1);
     }
-    let mut write = |family, value: &dyn Fn(&PartitionLag) -> String| {
-        let mut samples = text.family(family);
-        for lag in groups.values().flat_map(|group| &group.known) {
-            let labels: [(&str, &dyn Display); 3] =
-                [("group", &lag.group), ("topic", &lag.topic), ("partition", &lag.partition)];
-            samples.sample(&labels, value(lag));
+    let known = || lags.partitions().filter_map(|it| Some((it, it.lag().ok()?)));
+    let mut samples = text.family(GROUP_LAG_ESTIMATED);
+    for (it, lag) in known() {
+        for (what, is_estimate) in [("records", lag.is_estimate), ("age", !lag.is_age_known)] {
+            if is_estimate {
+                samples.sample(&[&it.labels()[..], &[("what", &what)]].concat(), 1);
+            }
         }
+    }
+    let mut write = |family, value: &dyn Fn(&PartitionLag, Lag) -> String| {
+        let mut samples = text.family(family);
+        known().for_each(|(it, lag)| samples.sample(&it.labels(), value(it, lag)));
     };
-    write(GROUP_LAG_RECORDS, &|lag| lag.records().to_string());
-    write(GROUP_LAG_SECONDS, &|lag| tenths(lag.behind.waited_ms));
-    write(GROUP_DRAIN_SECONDS, &|lag| {
-        lag.drain_seconds().map_or_else(|| "+Inf".to_owned(), |seconds| format!("{seconds:.1}"))
+    write(GROUP_LAG_RECORDS, &|_, lag| lag.records.to_string());
+    write(GROUP_LAG_SECONDS, &|_, lag| tenths(lag.age_ms));
+    write(GROUP_DRAIN_SECONDS, &|it, _| {
+        it.drain_seconds().map_or_else(|| "+Inf".to_owned(), |seconds| format!("{seconds:.1}"))
     });
 }
 
@@ -382,19 +366,21 @@ pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
 mod tests {
     use super::*;
     use crate::testing::FakeNode;
+    use ringlog_metrics::Sum;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
-    fn lag(end: Offset) -> ConsumerLag {
-        ConsumerLag { end, waited_ms: 72_345, is_at_least: false, rate: 20.0, first: None }
+    fn lag(end: i64) -> LogPosition {
+        LogPosition { start: 0, stable: end, end, waited_ms: 72_345, write_rate: 20.0, lag: None }
     }
 
     /// A fake broker that follows partition 0. A second broker leads partitions 0 and 1, and coordinates a group with
     /// 1,200 offsets. A third broker runs an older build.
     const NODE: FakeNode = FakeNode {
         shard: |id, query| match query {
-            Query::Lag(positions) if id == 1 && positions[0].partition == 0 => {
-                Answer::Lag(vec![(0, lag(1400))])
+            Query::Positions(positions) if id == 1 && positions[0].partition == 0 => {
+                Answer::Positions(vec![(0, lag(1400))])
             }
-            Query::Lag(_) => Answer::Lag(Vec::new()),
+            Query::Positions(_) => Answer::Positions(Vec::new()),
             _ => Answer::CommittedOffsets(Vec::new()),
         },
         others: |query| {
@@ -410,8 +396,8 @@ mod tests {
                 Query::CommittedOffsets { skip, .. } => {
                     Answer::CommittedOffsets((0..1200).skip(*skip).take(SLICE).map(commit).collect())
                 }
-                Query::Lag(positions) if positions[0].partition == 0 => {
-                    Answer::Lag(vec![(0, lag(1500)), (1, lag(1200)), (SLICE, lag(1))])
+                Query::Positions(positions) if positions[0].partition == 0 => {
+                    Answer::Positions(vec![(0, lag(1500)), (1, lag(1200)), (SLICE, lag(1))])
                 }
                 _ => Answer::NotYet,
             };
@@ -421,22 +407,25 @@ mod tests {
 
     #[test]
     fn the_answers_to_both_queries_make_a_lag() {
-        let GroupLag { known, unknown, .. } = of_group(&NODE, "my group").unwrap();
-        assert_eq!((known.len(), unknown.len()), (2, 1198));
-        assert_eq!((known[0].group.as_str(), known[0].records(), known[1].records()), ("my group", 300, 0));
-        assert_eq!(known[0].drain_seconds(), Some(10.0));
-        assert_eq!(tenths(known[0].behind.waited_ms), "72.3");
+        let GroupLag { partitions, .. } = of_group(&NODE, "my group").unwrap();
+        let known = Vec::from_iter(partitions.iter().filter_map(|it| Some(it.lag().ok()?.records)));
+        assert_eq!((known, partitions.len()), (vec![300, 0], 1200));
+        assert_eq!(partitions[0].drain_seconds(), Some(10.0));
+        let text = page(&NODE, "my group", &Sight::default()).unwrap();
+        assert!(text.contains(" about 300 ") && text.contains(" >=72.3 ") && !is_whole_lag(&text), "{text}");
     }
 
     #[test]
-    fn a_group_between_two_commits_keeps_up() {
-        let mut lag = of_group(&NODE, "my group").unwrap().known.remove(0);
-        lag.read_rate = lag.behind.rate;
-        assert_eq!((lag.keeps_up(), lag.drain_seconds()), (false, None));
-        lag.behind.waited_ms = 31_000;
-        assert_eq!((lag.keeps_up(), lag.drain_seconds()), (true, Some(0.0)));
-        (lag.read_rate, lag.reader) = (0.0, String::new());
-        assert!(!lag.keeps_up(), "nobody reads");
+    fn a_leader_is_asked_again_while_it_counts() {
+        static ASKED: AtomicU32 = AtomicU32::new(0);
+        let others = |_: &Query| {
+            let is_counting = ASKED.fetch_add(1, Ordering::Relaxed) < 2;
+            let lag = Some(Lag { records: if is_counting { 9 } else { 5 }, is_counting, ..Lag::NONE });
+            vec![Answer::Positions(vec![(0, LogPosition { lag, ..LogPosition::default() })])]
+        };
+        let position = ReadPosition { topic: "t".into(), partition: 1, offset: 0 };
+        let found = log_positions(&FakeNode { others, ..NODE }, [position.clone()].into());
+        assert_eq!((found[&position].lag_from(0).records, ASKED.load(Ordering::Relaxed)), (5, 3));
     }
 
     #[test]
@@ -456,7 +445,7 @@ mod tests {
             reader: "m".into(),
         };
         let behind = |it: &ReadPosition| match it.partition {
-            2 => Some(ConsumerLag { waited_ms: 0, first: Some(10), ..lag(10) }),
+            2 => Some(LogPosition { start: 10, ..lag(10) }),
             3 => None,
             _ => Some(lag(10)),
         };
@@ -468,9 +457,9 @@ mod tests {
                 let all = all.chain((4..).map(|partition| ("wide", partition, 10)));
                 Answer::CommittedOffsets(all.skip(*skip).take(SLICE).map(entry).collect())
             }
-            Query::Lag(all) => {
-                Answer::Lag(all.iter().enumerate().filter_map(|(nth, it)| Some((nth, behind(it)?))).collect())
-            }
+            Query::Positions(all) => Answer::Positions(
+                all.iter().enumerate().filter_map(|(nth, it)| Some((nth, behind(it)?))).collect(),
+            ),
             _ => Answer::Shares(vec![ShareStatus {
                 group: "queue".into(),
                 topic: "t".into(),
@@ -485,7 +474,11 @@ mod tests {
         let Lags { groups, is_partial } = query_lag(&node, LagScope::Cluster);
         assert!(is_partial && groups["empty"].keeps_up());
         for name in ["unread", "offline", "queue", "wide"] {
-            assert_eq!((groups[name].records(), groups[name].keeps_up()), (Sum::UNKNOWN, false), "{name}");
+            assert_eq!(
+                (groups[name].total().records, groups[name].keeps_up()),
+                (Sum::UNKNOWN, false),
+                "{name}"
+            );
         }
         assert!(
             page(&node, "unread", &Sight::default())
@@ -493,7 +486,7 @@ mod tests {
                 .contains("the lag is unknown\nt-1: the group has never committed")
         );
         let mut text = MetricsText::new(ringlog_metrics::TextFormat::Prometheus);
-        write_metrics(&node, &mut text);
+        write_metrics(&query_lag(&node, LagScope::ThisBroker), &mut text);
         let sample = r#"lag_unknown{group="unread",topic="t",partition="1",reason="no_commit"} 1"#;
         assert!(text.finish().contains(sample));
     }

@@ -6,7 +6,7 @@
 //! | `serve` | the listeners, and which page has which path |
 //! | `logins` | who uses the pages (`docs/internals/design/security.md`) |
 //! | `health` | `/health/live` and `/health/ready` |
-//! | `scrape`, `usage` | `/metrics` |
+//! | `scrape`, `usage`, `exporter` | `/metrics` |
 //! | `findings` | `/findings`, `/warnings` and `/conditions`, for `ringlog doctor`; the same for the console and the metrics |
 //! | `activity` | `/activity`, for `ringlog top` |
 //! | `slow` | `/slow` |
@@ -21,6 +21,7 @@
 
 mod activity;
 mod console;
+mod exporter;
 mod findings;
 mod health;
 mod history;
@@ -36,4 +37,5 @@ mod testing;
 mod traffic;
 mod usage;
 
+pub use lag::is_whole_lag;
 pub use serve::{lag_path, rebalances_path, serve, socket_path};

@@ -1,7 +1,7 @@
 //! The page `/metrics`: all metrics of a broker, for Prometheus.
 
 use super::usage::Usage;
-use super::{findings, lag};
+use super::{exporter, findings, lag};
 use ringlog_http::User;
 use ringlog_metrics::families::BUILD_INFO;
 use ringlog_metrics::{MetricsText, ProcessFiles, Registry, TextFormat};
@@ -36,8 +36,10 @@ impl Scrape {
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.write(node, metrics.shards(), &mut text);
         drop(usage);
-        lag::write_metrics(node, &mut text);
-        findings::write_metrics(node, &mut text);
+        let lags = lag::query_lag(node, lag::LagScope::ThisBroker);
+        lag::write_metrics(&lags, &mut text);
+        findings::write_metrics(node, &lags, &mut text);
+        exporter::write_metrics(node, metrics, &lags, &mut text);
         text.finish()
     }
 
@@ -51,7 +53,7 @@ impl Scrape {
         let sight = sight.clone();
         MetricsText::filtered(format, move |label, value| match label {
             "topic" => sight.has_topic(value),
-            "group" => sight.has_group(value),
+            "group" | "consumergroup" => sight.has_group(value),
             _ => true,
         })
     }

@@ -109,6 +109,7 @@ mod tests {
             produced_records: 2,
             fetched_bytes: 3,
             size_bytes: 4,
+            offsets: None,
         });
         Answer::Partitions(all.filter(|used| Some(used.partition) > *after).take(SLICE).collect())
     }

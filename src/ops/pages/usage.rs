@@ -27,7 +27,7 @@ impl Default for Usage {
 /// Reads a list from every shard in chunks, so that no shard is blocked for long. `entries_in` extracts the chunk from
 /// an answer, and `next` builds the query that continues after an entry. Returns `None` if a shard doesn't answer in
 /// time: sums without that shard would decrease, which Prometheus would treat as a counter reset.
-fn read_list<T>(
+pub(crate) fn read_list<T>(
     node: &dyn NodeHandle,
     shards: u16,
     entries_in: impl Fn(Answer) -> Option<Vec<T>>,

@@ -39,8 +39,8 @@ fn locate(flags: &PageFlags, scope: Scope) -> Result<Pages, Vec<String>> {
     }
 }
 
-/// Prints a page. `missing` is the problem if the broker doesn't have it.
-fn print_page(flags: &PageFlags, scope: Scope, page: &str, missing: String) -> Result<(), Vec<String>> {
+/// Prints a page, and returns it. `missing` is the problem if the broker doesn't have it.
+fn print_page(flags: &PageFlags, scope: Scope, page: &str, missing: String) -> Result<String, Vec<String>> {
     if flags.brokers.json {
         return Err(vec!["--json: this command prints only text".to_owned()]);
     }
@@ -48,7 +48,7 @@ fn print_page(flags: &PageFlags, scope: Scope, page: &str, missing: String) -> R
     let text = text.map_err(|problem| vec![problem])?;
     // The text may come from another machine.
     print_line(&if std::io::stdout().is_terminal() { printable_lines(&text) } else { text.as_str().into() });
-    Ok(())
+    Ok(text)
 }
 
 pub(super) fn top(flags: &Top) -> Result<(), Vec<String>> {
@@ -56,7 +56,7 @@ pub(super) fn top(flags: &Top) -> Result<(), Vec<String>> {
 }
 
 pub(super) fn print_broker_page(flags: &PageFlags, page: &str) -> Result<(), Vec<String>> {
-    print_page(flags, Scope::Broker, page, format!("the server at this address has no page {page}"))
+    print_page(flags, Scope::Broker, page, format!("the server at this address has no page {page}")).map(drop)
 }
 
 /// Prints the lag of a group. A Ringlog broker's page has more detail, but the Kafka protocol works with any cluster.
@@ -67,13 +67,16 @@ pub(super) fn group_lag(group: &str, flags: &PageFlags) -> Result<(), Vec<String
         if flags.brokers.json {
             return Err(vec!["--json: not with --admin, --data-dir or --config".to_owned()]);
         }
-        return print_page(flags, Scope::Cluster, &ringlog_pages::lag_path(group), unknown_group(group));
+        let page = print_page(flags, Scope::Cluster, &ringlog_pages::lag_path(group), unknown_group(group))?;
+        return ringlog_pages::is_whole_lag(&page)
+            .then_some(())
+            .ok_or_else(|| vec!["the lag of some partitions isn't known".to_owned()]);
     }
     ringlog_commands::run(Task::Lag { group: group.to_owned(), brokers: flags.brokers.clone() })
 }
 
 pub(super) fn group_why(group: &str, flags: &PageFlags) -> Result<(), Vec<String>> {
-    print_page(flags, Scope::Cluster, &ringlog_pages::rebalances_path(group), unknown_group(group))
+    print_page(flags, Scope::Cluster, &ringlog_pages::rebalances_path(group), unknown_group(group)).map(drop)
 }
 
 fn unknown_group(group: &str) -> String {

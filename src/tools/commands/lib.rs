@@ -24,7 +24,7 @@
 //! | `target`, `context` | which cluster a command is for |
 //! | `pages` | finds the pages for operators of that cluster |
 //! | `session` | the client of a command's cluster |
-//! | `offsets`, `settings` | what several commands look up or change |
+//! | `offsets`, `lag`, `settings` | what several commands look up or change |
 //! | `position` | positions in a partition, as users write them |
 //! | `report` | results as tables or JSON |
 //! | `advice` | what to do about an error |
@@ -46,6 +46,7 @@ mod doctor;
 mod elect;
 pub mod group;
 mod health;
+mod lag;
 pub mod log;
 mod maintenance;
 pub mod mirror;

@@ -3,6 +3,7 @@
 use ringlog_base::escape::{printable, printable_json};
 use ringlog_lines::TextTable;
 use ringlog_metrics::Sum;
+use ringlog_metrics::lag::TotalLag;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Display, Write};
@@ -56,6 +57,16 @@ impl From<usize> for Cell {
 impl From<Sum> for Cell {
     fn from(sum: Sum) -> Self {
         sum.exact().map_or_else(|| Cell::Formatted(sum.to_string(), serde_json::Value::Null), Cell::Number)
+    }
+}
+
+/// An estimate is a number in JSON, so it needs a field beside it that says so.
+impl From<TotalLag> for Cell {
+    fn from(lag: TotalLag) -> Self {
+        match lag.records.exact() {
+            Some(records) if !lag.is_estimate => Cell::Number(records),
+            records => Cell::Formatted(lag.to_string(), records.into()),
+        }
     }
 }
 

@@ -255,8 +255,7 @@ impl CoordinatorHost<GroupCoordinator> {
     /// Asks the leaders of changelogs for their offsets.
     async fn look_up(&self, lookups: &mut [Lookup]) {
         for slice in lookups.chunks_mut(SLICE) {
-            let position =
-                |it: &Lookup| ReadPosition { topic: it.topic.clone(), partition: it.task.1, offset: 0 };
+            let position = |it: &Lookup| ReadPosition::at_end(it.topic.clone(), it.task.1);
             let query = Box::new(Query::Positions(slice.iter().map(position).collect()));
             let answers: Vec<EncodedAnswer> =
                 self.node().ask(self.node().shard_id(), |from| ToPeers::InquireCluster { from, query }).await;
@@ -356,6 +355,7 @@ impl CoordinatorHost<GroupCoordinator> {
         let now_ms = self.node().now().mono_ms;
         let mut commits = Vec::new();
         for activity in Activity::ALL {
+            let listed = commits.len();
             self.for_each_ready(|coordinator| {
                 coordinator.view().list_committed_offsets(
                     Listing { activity, group },
@@ -365,6 +365,10 @@ impl CoordinatorHost<GroupCoordinator> {
                     &mut commits,
                 )
             });
+            // The pace of members that have left predicts nothing.
+            if activity == Activity::Idle {
+                commits[listed..].iter_mut().for_each(|it| it.rate = 0.0);
+            }
         }
         commits
     }

@@ -2,6 +2,7 @@
 
 use super::full::HeldShards;
 use super::gathered::Gathered;
+use super::lags::Lags;
 use super::offsets::{self, Lookups, Query, delete_records};
 use super::paused::PausedProducers;
 use super::produce::{self, Appends, ProducedBatch};
@@ -23,6 +24,7 @@ pub(super) struct PartitionCalls {
     replicas: Rc<Replicas>,
     appends: Rc<Appends>,
     lookups: Rc<Lookups>,
+    lags: Rc<Lags>,
     paused: Rc<PausedProducers>,
     held: Rc<HeldShards>,
     gathered: RefCell<Gathered>,
@@ -47,6 +49,7 @@ impl PartitionCalls {
         replicas: &Rc<Replicas>,
         storage: &ShardStorage,
         appends: Rc<Appends>,
+        lags: Rc<Lags>,
         remote: Rc<dyn RemoteLog>,
     ) -> Rc<Self> {
         let (lookups, paused) =
@@ -57,6 +60,7 @@ impl PartitionCalls {
             replicas: replicas.clone(),
             appends,
             lookups,
+            lags,
             paused,
             held,
             gathered: RefCell::default(),
@@ -224,6 +228,7 @@ impl PartitionCalls {
                 let query = Query { current_leader_epoch, timestamp, read_committed, any_replica, patience };
                 self.lookups.list_offset(partition, to, query)
             }
+            PartitionOp::Lag(committed) => self.lags.list(partition, &committed),
             PartitionOp::DeleteRecords { before, timeout_ms } => {
                 delete_records(&self.replicas, partition, to, before, timeout_ms, pending)
             }
@@ -240,6 +245,7 @@ fn failure(op: &PartitionOp) -> fn(ErrorCode) -> PartitionReply {
         PartitionOp::Locate { .. } => |error| PartitionReply::Located { error, logs: Vec::new() },
         PartitionOp::Producers => |error| PartitionReply::Producers { error, producers: Vec::new() },
         PartitionOp::ListOffset { .. } => offsets::failed,
+        PartitionOp::Lag(_) => |error| PartitionReply::Lag { error, lags: Vec::new() },
         PartitionOp::DeleteRecords { .. } => |error| PartitionReply::Deleted { error, low_watermark: -1 },
         PartitionOp::EpochEnd { .. } => {
             |error| PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 }

@@ -14,7 +14,7 @@
 //! | `storage` | starts the engine, handles its events and answers its questions |
 //! | `shortage` | replicas that can't append leave the in-sync replicas |
 //! | `handover` | leaders let their followers catch up before an election |
-//! | `reports` | lag, usage and state of the replicas, for operators |
+//! | `reports`, `lags` | usage and state of the replicas, and the lag of their readers, for operators |
 //! | `apply_metadata` | opens, assigns and removes replicas as the metadata demands |
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
 //! | `reversal` | cuts the logs of topics that have become copies of another cluster |
@@ -38,6 +38,7 @@ mod full;
 mod gathered;
 mod handover;
 mod incomplete;
+mod lags;
 mod mirror_log;
 mod node_metrics;
 mod offline;
@@ -62,6 +63,7 @@ mod truncation;
 mod twins;
 
 pub use damage::LogDamage;
+pub use lags::Lags;
 pub use reports::ReplicaFacts;
 pub use storage::new_storage;
 
@@ -100,6 +102,7 @@ pub struct Partitions {
     copied_producers: Rc<CopiedProducers>,
     reader: Rc<Reader>,
     reads: Rc<Reads>,
+    lags: Rc<Lags>,
     damage: Rc<Damage>,
     shortage: Rc<Shortage>,
     applier: Rc<MetadataApplier>,
@@ -117,7 +120,8 @@ impl Partitions {
         let (node, reader) = (replicas.node().clone(), Reader::new(&replicas, remote.clone()));
         let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, reader.clone()));
         let (damage, shortage) = (Damage::new(&replicas, &storage), Shortage::new(&replicas, &storage));
-        let calls = PartitionCalls::new(&replicas, &storage, appends.clone(), remote);
+        let lags = Lags::new(&replicas, reader.clone());
+        let calls = PartitionCalls::new(&replicas, &storage, appends.clone(), lags.clone(), remote);
         let copied_producers = CopiedProducers::new(&replicas);
         let applier = MetadataApplier::new(
             &replicas,
@@ -136,6 +140,7 @@ impl Partitions {
             copied_producers,
             reader,
             reads,
+            lags,
             damage,
             shortage,
             applier,
@@ -167,6 +172,10 @@ impl Partitions {
     /// The argument for the functions of `reports`.
     pub fn replicas(&self) -> &Replicas {
         &self.replicas
+    }
+
+    pub fn lags(&self) -> &Rc<Lags> {
+        &self.lags
     }
 
     pub fn damaged_logs(&self) -> Vec<LogDamage> {

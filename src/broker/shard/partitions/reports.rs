@@ -1,14 +1,12 @@
-//! What operators and the simulator learn about the replicas: lag, usage and state. Nothing here changes a replica.
+//! What operators and the simulator learn about the replicas: usage and state. Nothing here changes a replica.
 
+use super::lags::knows_end;
 use ringlog_base::{LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::PartitionEntry;
-use ringlog_group::lag::WaitingSince;
 use ringlog_metrics::condition::Condition;
-use ringlog_metrics::layout::LogPosition;
-use ringlog_peer::query::{ConsumerLag, PartitionUse};
-use ringlog_replica::ReplicaLog;
+use ringlog_peer::query::PartitionUse;
 use ringlog_shard_context::LISTED_MAX;
-use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::{Partition, Replicas};
 use ringlog_storage::LogState;
 use std::ops::Bound;
 
@@ -70,38 +68,6 @@ pub fn conditions(replicas: &Replicas) -> Vec<Condition> {
     found
 }
 
-/// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
-pub fn log_position(replicas: &Replicas, key: TopicPartition, committed: Offset) -> Option<LogPosition> {
-    let table = replicas.all();
-    let replica = table.get(&key).map(|it| it.replica()).filter(|it| it.is_serving())?;
-    let stable = replica.log().last_stable_offset();
-    // A group that waits at an open transaction isn't to blame for the rest.
-    let is_held = committed <= stable && first_waiting(replica.log(), committed) == stable;
-    let unread = if is_held { replica.log().high_watermark() } else { committed };
-    let ConsumerLag { end, waited_ms, rate: write_rate, .. } = consumer_lag(replicas, key, unread)?;
-    Some(LogPosition { start: replica.log().earliest(), stable, end, waited_ms, write_rate })
-}
-
-/// The lag of a committed offset. `None` unless this shard leads the partition, because a follower may be far behind.
-pub fn consumer_lag(replicas: &Replicas, key: TopicPartition, committed: Offset) -> Option<ConsumerLag> {
-    let now_ms = replicas.node().now().mono_ms;
-    let table = replicas.all();
-    let partition = table.get(&key).filter(|it| it.replica().is_serving())?;
-    let end = partition.replica().log().high_watermark();
-    let first = first_waiting(partition.replica().log(), committed);
-    let since = partition.waiting_since(first, now_ms);
-    let WaitingSince { ms, is_at_least } = since.unwrap_or(WaitingSince { ms: now_ms, is_at_least: false });
-    let rate = partition.write_rate(now_ms);
-    Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate, first: Some(first) })
-}
-
-/// The first offset that a reader at `committed` still has to process. Skips deleted records, and also markers and aborted
-/// records, which many consumers never commit past.
-fn first_waiting(log: &ReplicaLog, committed: Offset) -> Offset {
-    let (from, stable) = (committed.max(log.earliest()), log.last_stable_offset());
-    if from < stable { log.producers().skip_aborted(from, stable) } else { from }
-}
-
 pub fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
     let (table, view) = (replicas.all(), replicas.node().view().read());
     let online = table.iter().filter(|(_, partition)| partition.state() == LogState::Online);
@@ -125,5 +91,10 @@ pub fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
 /// The usage of at most `most` partitions, in order, beginning after `after`.
 pub fn partition_use(replicas: &Replicas, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
     let (table, rest) = (replicas.all(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-    table.range(rest).take(most).map(|(key, it)| it.usage(replicas.reader().size_bytes(*key))).collect()
+    let usage = |(key, it): (&TopicPartition, &Partition)| {
+        let offsets =
+            knows_end(it).then(|| (it.replica().log().earliest(), it.replica().log().high_watermark()));
+        it.usage(replicas.reader().size_bytes(*key), offsets)
+    };
+    table.range(rest).take(most).map(usage).collect()
 }

@@ -51,7 +51,7 @@ pub struct Partition {
     /// Whether a share group has consumed the partition here.
     has_share_groups: bool,
     watchers: Watchers,
-    /// The high watermark over time, from which the lag of consumer groups in time is computed.
+    /// The high watermark over time, which tells when records arrived, and how fast.
     end_offset_history: EndOffsetHistory,
     traffic: Traffic,
     meter: TopicMeter,
@@ -405,10 +405,18 @@ impl Partition {
         self.meter.add([0, 0, bytes as u64]);
     }
 
-    pub fn usage(&self, size_bytes: u64) -> PartitionUse {
+    pub fn usage(&self, size_bytes: u64, offsets: Option<(Offset, Offset)>) -> PartitionUse {
         let (partition, topic) = (self.key, self.topic.clone());
         let Traffic { produced_bytes, produced_records, fetched_bytes } = self.traffic;
-        PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
+        PartitionUse {
+            partition,
+            topic,
+            produced_bytes,
+            produced_records,
+            fetched_bytes,
+            size_bytes,
+            offsets,
+        }
     }
 
     /// The error for a batch that would skip an earlier one of its producer, which was rejected with a retriable error.

@@ -92,11 +92,17 @@ pub struct ListOffsetsPartition {
     pub partition_index: i32,
     pub current_leader_epoch: i32,
     pub timestamp: i64,
+    pub lag_from: Vec<i64>,
 }
 
 impl Default for ListOffsetsPartition {
     fn default() -> Self {
-        ListOffsetsPartition { partition_index: 0, current_leader_epoch: -1, timestamp: 0 }
+        ListOffsetsPartition {
+            partition_index: 0,
+            current_leader_epoch: -1,
+            timestamp: 0,
+            lag_from: Vec::new(),
+        }
     }
 }
 
@@ -111,7 +117,13 @@ impl Decode for ListOffsetsPartition {
         }
         out.timestamp = r.i64()?;
         if flexible {
-            r.skip_tagged_fields()?;
+            r.tagged_fields(|tag, r| {
+                match tag {
+                    10000 => out.lag_from = array(r, flexible, |r| Ok(r.i64()?))?,
+                    _ => return Ok(false),
+                }
+                Ok(true)
+            })?;
         }
         Ok(out)
     }
@@ -127,7 +139,16 @@ impl Encode for ListOffsetsPartition {
         }
         w.i64(self.timestamp);
         if flexible {
-            w.no_tagged_fields();
+            w.uvarint(u32::from(version >= 6 && !self.lag_from.is_empty()));
+            if version >= 6 && !self.lag_from.is_empty() {
+                w.tagged_field(10000, |w| {
+                    w.array_len(Some(self.lag_from.len()), flexible);
+                    for item in &self.lag_from {
+                        w.i64(*item);
+                    }
+                    Ok(())
+                })?;
+            }
         }
         Ok(())
     }

@@ -86,6 +86,7 @@ pub struct ListOffsetsPartitionResponse {
     pub timestamp: i64,
     pub offset: i64,
     pub leader_epoch: i32,
+    pub lags: Vec<ReaderLag>,
 }
 
 impl Default for ListOffsetsPartitionResponse {
@@ -96,6 +97,7 @@ impl Default for ListOffsetsPartitionResponse {
             timestamp: -1,
             offset: -1,
             leader_epoch: -1,
+            lags: Vec::new(),
         }
     }
 }
@@ -113,7 +115,13 @@ impl Decode for ListOffsetsPartitionResponse {
             out.leader_epoch = r.i32()?;
         }
         if flexible {
-            r.skip_tagged_fields()?;
+            r.tagged_fields(|tag, r| {
+                match tag {
+                    10000 => out.lags = array(r, flexible, |r| Ok(ReaderLag::decode(r, version)?))?,
+                    _ => return Ok(false),
+                }
+                Ok(true)
+            })?;
         }
         Ok(out)
     }
@@ -133,12 +141,69 @@ impl Encode for ListOffsetsPartitionResponse {
         } else if self.leader_epoch != -1 {
             return Err(EncodeError { field: "ListOffsetsResponse.LeaderEpoch", version });
         }
+        if version < 6 && !self.lags.is_empty() {
+            return Err(EncodeError { field: "ListOffsetsResponse.Lags", version });
+        }
         if flexible {
-            w.no_tagged_fields();
+            w.uvarint(u32::from(version >= 6 && !self.lags.is_empty()));
+            if version >= 6 && !self.lags.is_empty() {
+                w.tagged_field(10000, |w| {
+                    w.array(&self.lags, flexible, version)?;
+                    Ok(())
+                })?;
+            }
         }
         for error in w.errors_after(known) {
             error.partition = Some(self.partition_index);
         }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Default)]
+pub struct ReaderLag {
+    pub start_offset: i64,
+    pub stable_offset: i64,
+    pub end_offset: i64,
+    pub records: i64,
+    pub ready_records: i64,
+    pub age_ms: i64,
+    pub is_estimate: bool,
+    pub is_age_known: bool,
+    pub is_counting: bool,
+}
+
+impl Decode for ReaderLag {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let mut out = ReaderLag::default();
+        out.start_offset = r.i64()?;
+        out.stable_offset = r.i64()?;
+        out.end_offset = r.i64()?;
+        out.records = r.i64()?;
+        out.ready_records = r.i64()?;
+        out.age_ms = r.i64()?;
+        out.is_estimate = r.bool()?;
+        out.is_age_known = r.bool()?;
+        out.is_counting = r.bool()?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for ReaderLag {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        w.i64(self.start_offset);
+        w.i64(self.stable_offset);
+        w.i64(self.end_offset);
+        w.i64(self.records);
+        w.i64(self.ready_records);
+        w.i64(self.age_ms);
+        w.bool(self.is_estimate);
+        w.bool(self.is_age_known);
+        w.bool(self.is_counting);
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -25,7 +25,8 @@ impl ProducerStates {
         }
         let transactions = self.transactions.as_of(offset, open(&producers));
         let undo_log = self.undo_log.iter().filter(|undo| undo.at < offset).cloned().collect();
-        ProducerStates { producers, transactions, undo_log, ..ProducerStates::default() }
+        let dense_from = self.dense_from.min(offset);
+        ProducerStates { producers, transactions, undo_log, dense_from, ..ProducerStates::default() }
     }
 
     /// The state for an empty log that begins at an offset below the last stable offset, with the `most` producers that
@@ -41,20 +42,13 @@ impl ProducerStates {
         if known.len() > most {
             known.select_nth_unstable_by_key(most, |(_, it)| std::cmp::Reverse(it.last_write_ms));
         }
-        let mut settled = ProducerStates::default();
+        let mut settled =
+            ProducerStates { dense_from: self.dense_from.min(offset), ..ProducerStates::default() };
         for (id, it) in known.into_iter().take(most) {
             let batches = it.batches.iter().filter(|batch| batch.base_offset < offset).copied().collect();
-            settled.producers.insert(
-                *id,
-                Producer {
-                    batches,
-                    open: None,
-                    marker: marker(it),
-                    commit_marker: None,
-                    saved_below: 0,
-                    ..*it
-                },
-            );
+            settled
+                .producers
+                .insert(*id, Producer { batches, open: None, marker: marker(it), saved_below: 0, ..*it });
         }
         settled
     }
@@ -79,7 +73,21 @@ impl ProducerStates {
             producers.insert(id, producer);
         }
         let transactions = Transactions::decode(r, open(&producers))?;
-        Ok(ProducerStates { producers, transactions, ..ProducerStates::default() })
+        let mut states = ProducerStates { producers, transactions, ..ProducerStates::default() };
+        states.dense_from = states.after_known_markers();
+        Ok(states)
+    }
+
+    /// `dense_from`, if `decode` wouldn't find it in what `encode` writes.
+    #[must_use]
+    pub fn unencoded_dense_from(&self) -> Option<Offset> {
+        (self.dense_from > self.after_known_markers()).then_some(self.dense_from)
+    }
+
+    fn after_known_markers(&self) -> Offset {
+        let aborted = self.transactions.last_aborted().map(|it| it.last_offset);
+        let markers = self.producers.values().filter_map(|it| it.marker).chain(aborted);
+        markers.max().map_or(0, |last| last.saturating_add(1))
     }
 
     /// Appends the undo records, which are needed to truncate records that other replicas may not have.

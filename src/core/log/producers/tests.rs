@@ -1,4 +1,5 @@
 use super::*;
+use crate::checkpoint::Checkpoint;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::{Reader, Writer};
 
@@ -216,7 +217,7 @@ fn undo_records_for_displaced_batches_are_limited() {
 }
 
 #[test]
-fn markers_and_aborted_transactions_are_skipped() {
+fn the_last_marker_is_known_after_its_producer_has_expired_and_after_a_restart() {
     let mut states = ProducerStates::default();
     let mut transaction = |id, first, marker, committed| {
         let meta = BatchMeta { attributes: ringlog_wire::batch::TRANSACTIONAL, ..meta(id, 0, 0) };
@@ -224,13 +225,20 @@ fn markers_and_aborted_transactions_are_skipped() {
         states.apply_marker(&meta, EndMarker { committed, coordinator_epoch: 0 }, marker, 5);
     };
     transaction(1, 0, 10, true);
-    transaction(2, 5, 11, true);
-    transaction(3, 12, 20, false);
-    transaction(3, 21, 30, false);
-    transaction(4, 32, 34, true);
-    transaction(4, 35, 39, false);
-    assert_eq!([9, 10, 15, 31].map(|from| states.skip_aborted(from, 40)), [9, 31, 31, 31]);
-    assert_eq!((states.skip_aborted(10, 21), states.skip_aborted(34, 40)), (21, 40));
+    transaction(2, 11, 20, false);
+    transaction(3, 21, 30, true);
+    let restarted = |producers: &ProducerStates| {
+        let key = ringlog_base::TopicPartition {
+            topic: ringlog_base::TopicId([7; 16]),
+            partition: ringlog_base::PartitionIndex(0),
+        };
+        let checkpoint = Checkpoint { producers: producers.as_of(40), ..Checkpoint::default() };
+        Checkpoint::decode(checkpoint.encode(key).into(), key).unwrap().producers.dense_from()
+    };
+    assert_eq!((states.unencoded_dense_from(), restarted(&states)), (None, 31));
+    states.finalize_below(40);
+    states.expire(100, 10);
+    assert_eq!((states.count(), states.dense_from(), restarted(&states)), (0, 31, 31));
 }
 
 #[test]

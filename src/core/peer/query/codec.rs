@@ -4,8 +4,8 @@
 //! change of the lists in this file needs a new version.
 
 use super::{
-    Answer, ApiUse, BusyTopic, ClientUse, ConsumerLag, NodeConditions, PartitionUse, Query, ReadPosition,
-    SlowRequestText, TopicUse,
+    Answer, ApiUse, BusyTopic, ClientUse, NodeConditions, PartitionUse, Query, ReadPosition, SlowRequestText,
+    TopicUse,
 };
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
@@ -20,6 +20,7 @@ use ringlog_metrics::condition::{
 use ringlog_metrics::dirs::DirState;
 use ringlog_metrics::history::{Event, EventKind};
 use ringlog_metrics::incidents::{ErrorDetail, Incident, IncidentKind};
+use ringlog_metrics::lag::Lag;
 use ringlog_metrics::layout::{
     Broker, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
 };
@@ -141,7 +142,6 @@ enums! {
         8 Partitions { after },
         9 Rebalances { group },
         10 CommittedOffsets { group, skip },
-        11 Lag(positions),
         12 Activity,
         13 Conditions,
         14 Layout { skip },
@@ -164,7 +164,6 @@ enums! {
         8 Partitions(list),
         9 Rebalances { now_ms, list },
         10 CommittedOffsets(list),
-        11 Lag(list),
         12 Activity(activity),
         13 Conditions(conditions),
         14 Layout(layout),
@@ -334,16 +333,16 @@ structs! {
     RecentDeliveries { accepted, redelivered, timed_out, dead_letters, given_up, lock_ms, deliveries_max }
     ShareProgress { start, lag, locks, delayed, blocked, dead, is_full; parked }
     ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired }
-    LogPosition { start, stable, end, waited_ms, write_rate }
+    LogPosition { start, stable, end, waited_ms, write_rate; lag }
+    Lag { records, ready, is_estimate, age_ms, is_age_known, is_counting }
     SlowRequestText { time, description }
     ApiUse { api, requests, errors }
     ClientUse { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
     BusyTopic { topic, generation, produced_bytes, produced_records, fetched_bytes }
     TopicUse { id, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
-    PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
+    PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes; offsets }
     CommittedOffset { group, topic, partition, offset, rate, reader }
     ReadPosition { topic, partition, offset }
-    ConsumerLag { end, waited_ms, is_at_least, rate; first }
     Rebalance {
         epoch, began_ms, duration_ms, causes, causes_total, moves, moves_total, paused_total, pause_ms_max
     }

@@ -42,7 +42,7 @@ pub enum Query {
     Progress {
         skip: usize,
     },
-    /// The offsets of the partitions of these read positions.
+    /// The lag of these read positions, and the offsets of their partitions.
     Positions(Vec<ReadPosition>),
     SlowRequests,
     /// The client activity on the shard since the previous `Activity` query.
@@ -64,8 +64,6 @@ pub enum Query {
         group: Option<Str>,
         skip: usize,
     },
-    /// The consumer lag of each of these read positions.
-    Lag(Vec<ReadPosition>),
     /// One page of the share partitions that the shard leads.
     Shares {
         skip: usize,
@@ -114,8 +112,6 @@ pub enum Answer {
         list: Vec<Rebalance>,
     },
     CommittedOffsets(Vec<CommittedOffset>),
-    /// The lag of the positions whose partitions the shard leads, each with its index in the query.
-    Lag(Vec<(usize, ConsumerLag)>),
     Shares(Vec<ShareStatus>),
     Writers(Vec<TransactionalWriter>),
     /// `source` identifies the shard, and changes when its process restarts.
@@ -174,6 +170,8 @@ pub struct PartitionUse {
     pub fetched_bytes: u64,
     /// Size of the log.
     pub size_bytes: u64,
+    /// The log start offset and the high watermark, if the replica leads.
+    pub offsets: Option<(Offset, Offset)>,
 }
 
 /// What clients have written to a topic and read from it on one shard, since the topic was last quiet there.
@@ -200,24 +198,17 @@ pub struct TopicUse {
 }
 
 /// The offset up to which a group has read a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadPosition {
     pub topic: Str,
     pub partition: i32,
     pub offset: Offset,
 }
 
-/// The lag of a `ReadPosition`.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ConsumerLag {
-    /// The high watermark.
-    pub end: Offset,
-    /// How long the oldest unread record has waited, in milliseconds. 0 if all records are read.
-    pub waited_ms: u64,
-    /// The record may have waited longer than `waited_ms`.
-    pub is_at_least: bool,
-    /// The partition's write rate, in records per second.
-    pub rate: f64,
-    /// The first offset that waits, after the deleted records, markers and aborted records in front. Older builds don't tell.
-    pub first: Option<Offset>,
+impl ReadPosition {
+    /// A position for which no record waits, so that the leader tells the partition's offsets without counting.
+    #[must_use]
+    pub fn at_end(topic: Str, partition: i32) -> Self {
+        ReadPosition { topic, partition, offset: Offset::MAX }
+    }
 }

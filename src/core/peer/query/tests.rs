@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ringlog_base::{PartitionIndex, TopicId};
 use ringlog_group::rebalance_history::{PartitionMove, RebalanceCause, RebalanceReason};
 use ringlog_metrics::activity::{ApiActivity, ClientActivity, DiskSpace, StageActivity, TopicActivity};
+use ringlog_metrics::lag::Lag;
 use ringlog_metrics::layout::{Broker, Partition, Topic};
 use ringlog_wire::Reader;
 use std::time::Duration;
@@ -112,7 +113,7 @@ fn answers() -> Vec<Answer> {
         Answer::Progress(vec![ReadProgress { committed: 5, standing_ms: 6, ..ReadProgress::default() }]),
         Answer::Positions(vec![(
             1,
-            LogPosition { start: 2, stable: 3, end: 4, waited_ms: 5, write_rate: 6.0 },
+            LogPosition { start: 2, stable: 3, end: 4, waited_ms: 5, write_rate: 6.0, lag: None },
         )]),
         Answer::SlowRequests(vec![SlowRequestText {
             time: Duration::from_nanos(7001),
@@ -136,6 +137,7 @@ fn answers() -> Vec<Answer> {
             produced_records: 2,
             fetched_bytes: 3,
             size_bytes: 4,
+            offsets: None,
         }]),
         Answer::Rebalances { now_ms: 61_000, list: vec![rebalance()] },
         Answer::CommittedOffsets(vec![CommittedOffset {
@@ -279,4 +281,14 @@ fn an_added_field_is_a_tagged_field() {
     assert_eq!(new.decode(), answer(Some("c".into())));
     // The last two bytes count the tagged fields of the struct and of the answer.
     assert_eq!(new.0.to_vec(), [&old.0[..old.0.len() - 2], &[1, 0, 3, 1, 2, b'c', 0]].concat());
+}
+
+#[test]
+fn the_encoding_of_a_lag_stays_as_it_is() {
+    let lag = Lag { records: 2, ready: 3, is_estimate: true, age_ms: 4, ..Lag::NONE };
+    let answer = Answer::Positions(vec![(0, LogPosition { lag: Some(lag), ..LogPosition::default() })]);
+    let [records, ready, age_ms] = [2, 3, 4].map(u64::to_be_bytes);
+    let tagged = [&[1, 0, 29, 1][..], &records, &ready, &[1], &age_ms, &[1, 0, 0, 0]].concat();
+    assert!(answer.encode().0.ends_with(&tagged));
+    assert_eq!(answer.encode().decode(), answer);
 }

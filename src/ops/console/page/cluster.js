@@ -4,10 +4,17 @@ import { trafficCharts } from "./chart.js";
 import { BYTES_IN, get, noneOr, RECORDS_IN, repeat } from "./data.js";
 import { bounded, byteRate, bytes, count, duration, h, link, NOTHING, number, pending, rate, section, table } from "./dom.js";
 import { clusterTroubles, onFindings, troubles } from "./findings.js";
+import { waitingRecords } from "./groups.js";
 
 const LIST_MAX = 5;
 
 const free = (broker) => (broker.disk_bytes > 0 ? broker.free_bytes / broker.disk_bytes : null);
+
+// Takes turns between the oldest and the largest lag, so that neither kind crowds the other out of a short list.
+function furthestBehind(groups) {
+  const [byAge, bySize] = ["ms", "records"].map((key) => groups.toSorted((a, b) => b[key] - a[key]));
+  return [...new Set(byAge.flatMap((group, nth) => [group, bySize[nth]]))];
+}
 
 const BROKERS = (controller) => [
   {
@@ -81,7 +88,7 @@ export function clusterPage({ isShown, report }) {
   ]);
   const groups = topList("Groups that are behind", [
     { id: "name", title: "Group", text: (row) => row.name, href: (row) => `#/group/${encodeURIComponent(row.name)}` },
-    { id: "records", title: "Records", text: (row) => bounded(row.records, row.at_least, number), class: "number" },
+    { id: "records", title: "Records", text: (row) => waitingRecords(row), class: "number" },
     { id: "time", title: "Time", text: (row) => bounded(row.ms, row.ms_at_least, duration), class: "number" },
   ]);
 
@@ -107,7 +114,7 @@ export function clusterPage({ isShown, report }) {
   repeat(async () => {
     const { groups: all, partial } = await get("lag");
     const lag = Object.entries(all).map(([name, one]) => ({ name, ...one }));
-    const behind = lag.filter((group) => !group.keeps_up).sort((a, b) => b.ms - a.ms);
+    const behind = furthestBehind(lag.filter((group) => !group.keeps_up));
     const calm = lag.length > 0 ? "All groups keep up." : await noneOr("group", "No group has read anything yet.");
     groups.setEmpty(partial ? "The lag of some groups is unknown." : calm);
     groups.update(behind.slice(0, LIST_MAX));

@@ -9,12 +9,13 @@ import { heldNotice } from "./transactions.js";
 // The lag of a group that keeps up is only what it has read since its last commit.
 const lagTone = (lag) => (lag?.keeps_up ? "dim" : lag?.ms > 60_000 || lag?.unknown > 0 ? "warn" : "");
 
+// The number of records that wait, with a word if it is an estimate or lacks partitions.
+export function waitingRecords(lag, format = number) {
+  return bounded(lag?.records, lag?.at_least, (sum) => `${lag?.estimated ? "about " : ""}${format(sum)}`);
+}
+
 function progress(row) {
-  if (row.problem) return row.problem;
-  if (row.committed === row.stable) return "waits for a transaction";
-  if (row.keeps_up) return row.records === 0 ? "caught up" : "keeps up";
-  if (row.drain_seconds !== null) return `catches up in ${duration(row.drain_seconds * 1000)}`;
-  return row.reader ? "isn't catching up" : "no member reads";
+  return row.problem ?? (row.drain_seconds > 0 ? `${row.pace} in ${duration(row.drain_seconds * 1000)}` : row.pace);
 }
 
 const GROUPS = [
@@ -30,7 +31,7 @@ const GROUPS = [
   },
   {
     id: "records", title: "Records behind", value: (row) => row.lag?.records, class: "number",
-    text: (row) => bounded(row.lag?.records, row.lag?.at_least, number),
+    text: (row) => waitingRecords(row.lag),
   },
   {
     id: "time", title: "Time behind", value: (row) => row.lag?.ms, class: "number",
@@ -100,11 +101,11 @@ const LAG = [
   { id: "end", title: "End", value: (row) => row.end, text: (row) => number(row.end), class: "number minor" },
   {
     id: "records", title: "Behind", value: (row) => row.records ?? Number.MAX_VALUE, class: "number",
-    text: (row) => bounded(row.records, row.records === null, number),
+    text: (row) => waitingRecords({ ...row, at_least: row.records === null }),
   },
   {
     id: "time", title: "Time behind", value: (row) => row.ms, class: "number", tone: lagTone,
-    text: (row) => `${row.at_least ? "≥ " : ""}${duration(row.ms)}`,
+    text: (row) => bounded(row.ms, row.at_least, duration),
   },
   {
     id: "read", title: "Reading", value: (row) => row.read_rate, text: (row) => rate(row.read_rate),
@@ -113,7 +114,7 @@ const LAG = [
   {
     id: "drain", title: "Progress", value: (row) => row.drain_seconds ?? Infinity, class: "minor",
     text: progress,
-    tone: (row) => (row.committed === row.stable || !Number.isFinite(row.drain_seconds) ? "warn" : row.keeps_up ? "good" : ""),
+    tone: (row) => (row.drain_seconds === null ? "warn" : row.keeps_up ? "good" : ""),
   },
 ];
 
@@ -216,7 +217,7 @@ export function groupPage({ words, isShown, report }) {
     const [group, behind, why] = await Promise.all([
       get("group", { name }), get("lag", { group: name }), get("rebalances", { group: name }),
     ]);
-    const records = bounded(behind.records, behind.at_least, (sum) => `${count(sum, "record")} behind`);
+    const records = waitingRecords(behind, (sum) => `${count(sum, "record")} behind`);
     const lagText = behind.records > 0 && behind.keeps_up ? "keeps up" : records.replace("unknown", "lag unknown");
     const assignor = group.assignor ? ` · assignor ${group.assignor}` : "";
     setText(facts, `${group.state} · ${count(group.members.length, "member")} · ${lagText} · ` +

@@ -1,27 +1,23 @@
 //! Watches consumer groups with the Kafka protocol, which doesn't say when an offset was committed.
 //!
-//! A group is healthy once it has committed what its partitions had at the first look. So the watch ends after one
+//! A group is healthy once it has committed what waited at the first look. So the watch ends after one
 //! commit interval on a healthy cluster, and only a group with a problem is watched to the end.
 
 use super::gather::{note, report, up};
 use super::rights::Rights;
-use crate::consume::brokers::consumer_conf;
 use crate::group::{describe_group, readers};
-use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
+use crate::offsets::Place;
 use crate::session::Session;
-use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::{committed_offsets, list};
+use ringlog_admin::lag::Reader;
 use ringlog_admin::retry::is_coordinator_loading;
-use ringlog_admin::{AbortedTransactions, partitions, place_text};
-use ringlog_base::{Order, SortedMap, SortedSet};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, Runtime as _};
-use ringlog_lines::fetched;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_security::acl::AclOperation;
-use std::ops::Range;
 use std::time::Duration;
 
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -32,15 +28,13 @@ const USUAL_COMMIT_MS: u64 = 6000;
 /// A group is reported if every look in this time finds it rebalancing.
 const REBALANCING_MS: u64 = 15_000;
 
-/// The most fetches for looking whether a group has a record to read.
-const PEEKS_MAX: usize = 16;
-const PEEK_BYTES: i32 = 256 << 10;
-
 /// States in which a group has no members.
 const WITHOUT_MEMBERS: [&str; 2] = ["Empty", "Dead"];
 
 /// States in which members wait for their partitions.
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
+
+type Logs = SortedMap<Reader, LogPosition>;
 
 /// What the looks have shown of a group. Times count from the first look.
 #[derive(Default)]
@@ -58,6 +52,7 @@ struct Watched {
 
 #[derive(Clone, Copy, Default)]
 struct Offset {
+    /// Both are -1 without a commit.
     first: i64,
     last: i64,
     changed_ms: u64,
@@ -65,31 +60,75 @@ struct Offset {
 }
 
 impl Watched {
-    /// The offsets that haven't reached the end that their partition had at the first look.
-    fn waiting<'a>(
-        &'a self,
-        ends: &'a SortedMap<Place, i64>,
-    ) -> impl Iterator<Item = (&'a Place, &'a Offset)> {
-        self.offsets
-            .iter()
-            .filter(|(place, it)| ends.get(*place).is_some_and(|end| end - it.last > SMALL_LAG))
+    /// Whether the group still has records to read that waited at the first look, or has lost them.
+    fn waits_in(&self, place: &Place, first: &Logs) -> bool {
+        let offset = self.offsets[place];
+        first.get(&(place.clone(), offset.first)).is_some_and(|log| {
+            let left = log.lag_from(offset.first).ready.min(log.stable.saturating_sub(offset.last));
+            left > SMALL_LAG || (0..log.start - SMALL_LAG).contains(&offset.last)
+        })
     }
 
-    fn needs_watching(&self, ends: &SortedMap<Place, i64>, now_ms: u64) -> bool {
+    fn waits(&self, first: &Logs) -> bool {
+        self.offsets.keys().any(|place| self.waits_in(place, first))
+    }
+
+    /// What the watch has shown of a partition. `None` if its leader hasn't answered at the first or the last look.
+    fn reading(
+        &self,
+        (group, place): (&str, &Place),
+        [first, last]: [&Logs; 2],
+        now_ms: u64,
+    ) -> Option<Reading> {
+        let offset = self.offsets[place];
+        let (before, now) =
+            (first.get(&(place.clone(), offset.first))?, last.get(&(place.clone(), offset.last))?);
+        let per_second = |records: i64| records.max(0) as f64 * 1000.0 / now_ms.max(1) as f64;
+        let progress = ReadProgress {
+            group: group.to_owned(),
+            topic: place.0.clone(),
+            partition: place.1,
+            committed: offset.last,
+            reader: self.readers.get(place).cloned().unwrap_or_default(),
+            client: None,
+            has_members: self.has_members,
+            settled_ms: now_ms - self.rebalancing_ms,
+            standing_ms: now_ms - offset.changed_ms,
+            interval_ms: offset.interval_ms,
+            read_rate: per_second(offset.last.saturating_sub(offset.first.max(before.start))),
+        };
+        let waited_ms = if self.waits_in(place, first) { now_ms } else { 0 };
+        let log = LogPosition { waited_ms, write_rate: per_second(now.end - before.end), ..*now };
+        Some(Reading { progress, fetched: None, log })
+    }
+
+    /// Adds the partitions without a commit, of the topics in which the group has one.
+    fn add_uncommitted(&mut self, partitions: &SortedMap<&str, usize>) {
+        for topic in SortedSet::from_iter(self.offsets.keys().map(|(topic, _)| topic.clone())) {
+            for index in (0..).take(partitions.get(&*topic).copied().unwrap_or(0)) {
+                let none = Offset { first: -1, last: -1, ..Offset::default() };
+                self.offsets.entry((topic.clone(), index)).or_insert(none);
+            }
+        }
+    }
+
+    fn needs_watching(&self, first: &Logs, now_ms: u64) -> bool {
         let patience = if self.has_members { STANDING_MS } else { ABANDONED_MS };
-        self.stable_ms.is_none() && now_ms < REBALANCING_MS
-            || now_ms < patience && self.waiting(ends).next().is_some()
+        self.stable_ms.is_none() && now_ms < REBALANCING_MS || now_ms < patience && self.waits(first)
     }
 }
 
 pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut Facts, until: Duration) {
     let (mut groups, mut coordinators) = (SortedMap::new(), up(facts));
     look(session, facts, &mut coordinators, &mut groups, None).await;
-    let places: SortedSet<Place> = groups.values().flat_map(|group| group.offsets.keys().cloned()).collect();
-    let first_ends = offsets(session, facts, &places, LATEST, Isolation::ReadCommitted).await;
+    let partitions = facts.layout.topics.iter().map(|it| (it.name.as_str(), it.partitions.len())).collect();
+    groups.values_mut().for_each(|group| group.add_uncommitted(&partitions));
+    let all =
+        groups.values().flat_map(|group| group.offsets.iter().map(|(place, it)| (place.clone(), it.first)));
+    let first = lags(session, rights, facts, all.collect()).await;
     let (begun, mut now_ms) = (session.world.mono(), 0);
     loop {
-        let open = groups.iter().filter(|(_, group)| group.needs_watching(&first_ends, now_ms));
+        let open = groups.iter().filter(|(_, group)| group.needs_watching(&first, now_ms));
         let open: SortedSet<String> = open.map(|(name, _)| name.clone()).collect();
         let Some(name) = open.first() else { break };
         if session.world.mono() > until {
@@ -110,45 +149,22 @@ pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut F
                     readers(session, name).await.map_err(|error| note(facts, &error)).unwrap_or_default();
             }
             // A group keeps its offsets in topics that it no longer reads.
-            group.offsets.retain(|place, _| group.readers.is_empty() || group.readers.contains_key(place));
+            let read = SortedSet::from_iter(group.readers.keys().map(|(topic, _)| topic));
+            group.offsets.retain(|(topic, _), _| read.is_empty() || read.contains(topic));
         }
     }
-    let places = groups
-        .values()
-        .flat_map(|group| group.waiting(&first_ends).map(|(place, _)| place.clone()))
-        .collect();
-    let starts = offsets(session, facts, &places, EARLIEST, Isolation::ReadUncommitted).await;
-    let ends = offsets(session, facts, &places, LATEST, Isolation::ReadCommitted).await;
-    let per_second = |records: i64| records.max(0) as f64 * 1000.0 / now_ms.max(1) as f64;
+    let waiting = groups.values().filter(|group| group.waits(&first));
+    let waiting = waiting.flat_map(|group| group.offsets.iter().map(|(place, it)| (place.clone(), it.last)));
+    let last = lags(session, rights, facts, waiting.collect()).await;
     for (name, group) in groups.iter().filter(|(_, group)| coordinators.contains(&group.coordinator)) {
         report_state(session, facts, (name, group), now_ms).await;
-        for (place, offset) in group.waiting(&first_ends) {
-            let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else { continue };
-            let (from, upto) = (offset.last, first_ends[place]);
-            // A fetch below the start of the log would be reported as the error of a client.
-            let may_look =
-                from >= start && session.is_before(until) && rights.on_topic(AclOperation::Read, &place.0);
-            let aborted =
-                if may_look { is_all_aborted(session, place, from..upto, until).await } else { Ok(false) };
-            if aborted.map_err(|error| note(facts, &error)) == Ok(true) {
-                continue;
-            }
-            let progress = ReadProgress {
-                group: name.clone(),
-                topic: place.0.clone(),
-                partition: place.1,
-                committed: offset.last,
-                reader: group.readers.get(place).cloned().unwrap_or_default(),
-                client: None,
-                has_members: group.has_members,
-                settled_ms: now_ms - group.rebalancing_ms,
-                standing_ms: now_ms - offset.changed_ms,
-                interval_ms: offset.interval_ms,
-                read_rate: per_second(offset.last.saturating_sub(offset.first)),
-            };
-            let write_rate = per_second(end - first_ends[place]);
-            let log = LogPosition { start, stable: end, end, waited_ms: now_ms, write_rate };
-            facts.readings.push(Reading { progress, fetched: None, log });
+        if group.waits(&first) {
+            facts.readings.extend(
+                group
+                    .offsets
+                    .keys()
+                    .filter_map(|place| group.reading((name, place), [&first, &last], now_ms)),
+            );
         }
     }
 }
@@ -173,41 +189,6 @@ async fn report_state(
             Condition::LongRebalance { group: name.to_owned(), for_ms: group.rebalancing_ms },
         );
     }
-}
-
-/// Whether only markers and aborted records lie between two offsets. A consumer that commits only what it has processed
-/// stays in front of them. Only the first batches are searched.
-async fn is_all_aborted(
-    session: &mut Session,
-    place: &Place,
-    mut offsets: Range<i64>,
-    until: Duration,
-) -> Result<bool, ClientError> {
-    let conf = consumer_conf(Isolation::ReadCommitted);
-    let mut consumer =
-        Consumer::new(ConsumerConf { partition_bytes_max: PEEK_BYTES, failure_max: LOOK_PAUSE, ..conf });
-    let unread =
-        |why: &str| ClientError::Missing { what: "records", why: format!("{}: {why}", place_text(place)) };
-    let (mut peeks, mut has_record) = (0, false);
-    while !offsets.is_empty() && !has_record && peeks < PEEKS_MAX {
-        if !session.is_before(until) {
-            return Err(unread("they haven't arrived in time"));
-        }
-        let positions = SortedMap::from([(place.clone(), offsets.start)]);
-        let Some((_, found)) = consumer.poll(session, &positions).await.pop() else { continue };
-        let Found::Batches(bytes, aborted) = found? else { break };
-        let next = fetched::read(
-            &bytes,
-            offsets.start,
-            &mut AbortedTransactions::of_response(&aborted),
-            &mut |record| {
-                has_record = record.offset < offsets.end;
-                false
-            },
-        );
-        (offsets.start, peeks) = (next.map_err(|why| unread(&why))?, peeks + 1);
-    }
-    Ok(offsets.is_empty() && !has_record)
 }
 
 /// Samples the state and offsets of all groups. With `only`, samples just the named groups, stamped with the given time.
@@ -242,7 +223,7 @@ async fn look_at_coordinator(
         .run(list(id))
         .await?
         .iter()
-        .filter(|group| ["consumer", "streams"].contains(&&*group.protocol_type))
+        .filter(|group| ["consumer", "streams", ""].contains(&&*group.protocol_type))
     {
         if only.is_some_and(|(names, _)| !names.contains(&*it.group_id)) {
             continue;
@@ -267,28 +248,21 @@ async fn look_at_coordinator(
     Ok(())
 }
 
-/// The offsets at the time `timestamp` of those partitions whose leaders answer.
-async fn offsets(
+/// The lag of those readers whose leaders answer.
+async fn lags(
     session: &mut Session,
+    rights: &Rights,
     facts: &mut Facts,
-    places: &SortedSet<Place>,
-    timestamp: i64,
-    isolation: Isolation,
-) -> SortedMap<Place, i64> {
-    let (up, mut wanted) = (up(facts), SortedMap::<i32, Vec<Place>>::new());
-    for (topic, partition) in facts.partitions() {
-        let place = (topic.name.clone(), partition.index);
-        if let Some(leader) = partition.leader.filter(|leader| up.contains(leader) && places.contains(&place))
-        {
-            wanted.entry(leader).or_default().push(place);
-        }
-    }
-    let mut found = SortedMap::new();
-    for (leader, mut places) in wanted {
-        places.order();
-        let answer = session.run(partitions::offsets(leader, &places, timestamp, isolation)).await;
-        let offsets = answer.map_err(|error| note(facts, &error)).into_iter().flatten();
-        found.extend(offsets.filter_map(|(place, offset)| Some((place, offset.ok()??))));
-    }
+    mut readers: SortedSet<Reader>,
+) -> SortedMap<Reader, LogPosition> {
+    let up = up(facts);
+    let led = facts.partitions().filter_map(|(topic, it)| {
+        Some(((topic.name.clone(), it.index), it.leader.filter(|leader| up.contains(leader))?))
+    });
+    let leaders = SortedMap::from_iter(led);
+    readers.retain(|(place, _)| leaders.contains_key(place));
+    let (found, errors) =
+        session.lags(&readers, &leaders, &|topic| rights.on_topic(AclOperation::Read, topic)).await;
+    errors.iter().for_each(|error| note(facts, error));
     found
 }

@@ -33,7 +33,7 @@ use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::shares;
 use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
-use ringlog_metrics::Sum;
+use ringlog_metrics::lag::TotalLag;
 use ringlog_share::call::RecordAction;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
 
@@ -156,17 +156,14 @@ impl GroupKind {
         }
     }
 
-    /// The sum of the group's lag, and tables about its partitions.
     async fn lag(
         self,
         session: &mut Session,
         group: &str,
         info: &Group,
-    ) -> Result<(Sum, Vec<Table>), ClientError> {
+    ) -> Result<lag::GroupLag, ClientError> {
         match self {
-            GroupKind::Consumer => {
-                lag::lag_table(session, group, info).await.map(|(lag, table)| (lag, vec![table]))
-            }
+            GroupKind::Consumer => lag::tables(session, group, info).await,
             GroupKind::Share => share::tables(session, group).await,
         }
     }
@@ -251,13 +248,13 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
     }
     let mut all = Vec::from_iter(groups.iter_mut().filter_map(|(.., standings)| standings.as_mut()));
     let logs = lag::Logs::of(session, &mut all).await.map_err(|error| problems.push(explain(&error))).ok();
-    let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag"]);
+    let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag", "estimated"]);
     for (group, coordinator, standings) in groups {
         let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty()).into();
         let lag = match (standings, &logs) {
             (Some(standings), _) if standings.is_empty() => None,
-            (Some(standings), Some(logs)) => Some(logs.sum(&standings)),
-            _ => Some(Sum::UNKNOWN),
+            (Some(standings), Some(logs)) => Some(logs.total(&standings)),
+            _ => Some(TotalLag::from(None)),
         };
         table.row([
             group.group_id.to_string().into(),
@@ -265,16 +262,19 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
             text(&group.group_state),
             coordinator.into(),
             lag.into(),
+            lag.is_some_and(|it| it.is_estimate).into(),
         ]);
     }
+    problems.extend(logs.into_iter().flat_map(lag::Logs::into_problems));
     table.rows.sort_by_cached_key(|row| row[0].to_string());
     Ok(Report { problems, ..Report::default() }.table(table))
 }
 
 async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let (_, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
-    Ok(tables.into_iter().fold(facts(name, &info).table(members::table(&info)), Report::table))
+    let lag::GroupLag { tables, problems, .. } = GroupKind::of(&info).lag(session, name, &info).await?;
+    let report = Report { problems, ..facts(name, &info) };
+    Ok(tables.into_iter().fold(report.table(members::table(&info)), Report::table))
 }
 
 /// Describes a group. `None` if it doesn't exist.
@@ -296,15 +296,19 @@ async fn stored_offsets(
 
 /// Reports a group's lag, without its state and members.
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
-    let info = members::describe(session, name).await?;
-    let (behind, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
-    let unknown = "the lag of some partitions isn't known: the group has no position there yet, they have no leader, \
-         or their topic is a mirror's copy that isn't promoted";
-    let report = Report {
-        problems: Vec::from_iter(behind.exact().is_none().then(|| unknown.to_owned())),
-        ..Report::default()
-    };
-    let report = report.fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);
+    let (stale, info) = (session.staleness().await?, members::describe(session, name).await?);
+    let lag::GroupLag { total, tables, mut problems } =
+        GroupKind::of(&info).lag(session, name, &info).await?;
+    if problems.is_empty() && total.records.exact().is_none() {
+        let why =
+            "the group has no position there yet, or their topic is a mirror's copy that isn't promoted";
+        problems.push(format!("the lag of some partitions isn't known: {why}"));
+    }
+    problems.extend(stale);
+    let report =
+        Report { problems, ..Report::default() }.fact("group", name).fact("state", info.state.as_str());
+    let report =
+        report.fact("lag", total).fact("estimated", total.is_estimate).fact("oldest", lag::age(total));
     Ok(tables.into_iter().fold(report, Report::table))
 }
 

@@ -1,6 +1,6 @@
 //! The start offsets of share groups, which take the place of committed offsets.
 
-use super::lag::{Logs, Standings, of_share};
+use super::lag::{GroupLag, Logs, Standings, of_share};
 use crate::contents::place_text;
 use crate::offsets::Place;
 use crate::report::{Cell, Table};
@@ -9,7 +9,6 @@ use crate::units::millis_text;
 use ringlog_admin::shares::{self, Position, known};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-use ringlog_metrics::Sum;
 
 /// The partitions for which a group has a state. Each position lists `listed_records` of each state.
 pub(super) async fn positions(
@@ -21,7 +20,7 @@ pub(super) async fn positions(
 }
 
 /// The sum of the lag, the lag of each partition, and the problems if there are any. Only Ringlog has the columns after the lag.
-pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(Sum, Vec<Table>), ClientError> {
+pub(super) async fn tables(session: &mut Session, group: &str) -> Result<GroupLag, ClientError> {
     const COLUMNS: &[&str] = &[
         "topic",
         "partition",
@@ -48,7 +47,7 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(Sum, V
             place.0.as_str().into(),
             place.1.into(),
             known(*start_offset).into(),
-            logs.end(place).into(),
+            logs.of_partition(place, standings[place]).map(|it| it.end).into(),
             known(*lag).into(),
             known(details.oldest_age_ms).filter(|_| *lag > 0).map(age).into(),
         ];
@@ -66,6 +65,6 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(Sum, V
             problems.row([place_text(place).into(), details.problem.as_str().into()]);
         }
     }
-    let sum = logs.sum(&standings);
-    Ok((sum, if problems.rows.is_empty() { vec![offsets] } else { vec![offsets, problems] }))
+    let tables = if problems.rows.is_empty() { vec![offsets] } else { vec![offsets, problems] };
+    Ok(GroupLag { total: logs.total(&standings), tables, problems: logs.into_problems() })
 }
