@@ -55,11 +55,12 @@ fn dashboards_and_alerts_name_only_metrics_that_exist() {
 
 #[test]
 fn the_document_has_every_metric() {
-    let mut table = String::from("| metric | type | meaning |\n|---|---|---|\n");
+    const HEAD: &str = "| metric | type | meaning |\n|---|---|---|\n";
+    let mut page = format!("{}{HEAD}", DOCUMENT.split_once(HEAD).expect("the page ends with the table").0);
     for family in all() {
-        let _ = writeln!(table, "| `{}` | {} | {} |", family.full_name(), family.kind.name(), family.help);
+        let _ = writeln!(page, "| `{}` | {} | {} |", family.full_name(), family.kind.name(), family.help);
     }
-    assert!(DOCUMENT.contains(&table), "docs/reference/metrics.md must contain:\n{table}");
+    expect_test::expect_file!["../../../docs/reference/metrics.md"].assert_eq(&(page + "<!-- to here -->\n"));
 }
 
 #[test]

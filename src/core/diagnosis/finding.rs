@@ -314,23 +314,14 @@ pub(crate) fn time(ms: u64) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-/// With `REWRITE_DOCS=1`, the test writes the table instead.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test reads and writes a document")]
 fn the_reference_has_every_kind() {
     const HEAD: &str = "| kind | when |\n|---|---|\n";
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/findings.md");
-    let page = std::fs::read_to_string(path).unwrap();
-    let (before, rest) = page.split_once(HEAD).expect("the page has the table");
-    let after = &rest[rest.find("\n#").unwrap_or(rest.len())..];
-    let rows = REFERENCE.iter().map(|(name, when)| format!("| `{name}` | {when} |\n"));
-    let expected = [before, HEAD, &Vec::from_iter(rows).concat(), after].concat();
-    if std::env::var_os("REWRITE_DOCS").is_some() {
-        std::fs::write(path, &expected).unwrap();
-    } else {
-        assert!(
-            page == expected,
-            "docs/reference/findings.md is outdated: run this test with REWRITE_DOCS=1"
-        );
-    }
+    let (before, rest) =
+        include_str!("../../../docs/reference/findings.md").split_once(HEAD).expect("a table");
+    let (_, after) = rest.split_once("\n#").expect("a section follows");
+    let rows =
+        Vec::from_iter(REFERENCE.iter().map(|(name, when)| format!("| `{name}` | {when} |\n"))).concat();
+    expect_test::expect_file!["../../../docs/reference/findings.md"]
+        .assert_eq(&format!("{before}{HEAD}{rows}\n#{after}"));
 }
