@@ -319,9 +319,9 @@ fn the_reference_has_every_kind() {
     const HEAD: &str = "| kind | when |\n|---|---|\n";
     let (before, rest) =
         include_str!("../../../docs/reference/findings.md").split_once(HEAD).expect("a table");
-    let (_, after) = rest.split_once("\n#").expect("a section follows");
+    let after = &rest[rest.find("<!-- to here -->").expect("the table has an end")..];
     let rows =
         Vec::from_iter(REFERENCE.iter().map(|(name, when)| format!("| `{name}` | {when} |\n"))).concat();
     expect_test::expect_file!["../../../docs/reference/findings.md"]
-        .assert_eq(&format!("{before}{HEAD}{rows}\n#{after}"));
+        .assert_eq(&format!("{before}{HEAD}{rows}{after}"));
 }
