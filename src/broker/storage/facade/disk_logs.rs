@@ -101,6 +101,10 @@ impl LogReader for Shared {
         self.log(key).expiry().segments_after(offset).collect()
     }
 
+    fn gaps_end(&self, key: TopicPartition) -> Offset {
+        self.log(key).segments().gaps_end()
+    }
+
     fn expired_at_ms(&self, key: TopicPartition, end: Offset) -> Option<i64> {
         let (log, dir) = (self.log(key), &self.of(key).dir);
         let now_ms = log.expiry().retention_time_ms(&dir.conf.clock, dir.now());

@@ -60,6 +60,9 @@ pub trait LogReader {
     /// The segments that end after an offset, each with its base offset.
     fn segments_after(&self, key: TopicPartition, offset: Offset) -> Vec<(Offset, RetentionCandidate)>;
 
+    /// From this offset on, no offset lacks a batch. Compaction, repairs and copies of compacted logs leave gaps.
+    fn gaps_end(&self, key: TopicPartition) -> Offset;
+
     /// If retention would delete a segment below an offset, the time by which it counts the segments' ages.
     fn expired_at_ms(&self, key: TopicPartition, end: Offset) -> Option<i64>;
 

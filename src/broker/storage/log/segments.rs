@@ -121,4 +121,9 @@ impl Segments {
             Segment { damaged_at: Some(0), ..Segment::from_compaction(segment.files.dir(), header, summary) };
         true
     }
+
+    /// The end of the last segment that may have gaps between its offsets, or 0.
+    pub(crate) fn gaps_end(&self) -> Offset {
+        self.iter().rev().find(|it| it.may_have_offset_gaps()).map_or(0, |it| it.next)
+    }
 }

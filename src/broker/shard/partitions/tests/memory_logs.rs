@@ -136,6 +136,12 @@ impl LogReader for MemoryLogs {
         Vec::from_iter((log.end > offset).then_some((log.marks.durable_start, segment)))
     }
 
+    fn gaps_end(&self, key: TopicPartition) -> Offset {
+        let log = self.log(key);
+        let has_gaps = log.batches.windows(2).any(|it| it[0].0.last_offset() + 1 < it[1].0.base_offset);
+        if has_gaps { log.end } else { 0 }
+    }
+
     fn expired_at_ms(&self, _: TopicPartition, _: Offset) -> Option<i64> {
         None
     }

@@ -5,6 +5,7 @@ mod rig;
 
 use crate::coordinator_log::CoordinatorLogs;
 use crate::copied_producers::CopiedProducers;
+use crate::lags::Lags;
 use crate::reader::Reader;
 use crate::truncation::end_truncation;
 use bytes::Bytes;
@@ -58,7 +59,7 @@ impl Rig {
     fn coordinator_log(&self) -> Rc<CoordinatorLogs> {
         Rc::new(CoordinatorLogs {
             replicas: self.replicas.clone(),
-            reader: Reader::new(&self.replicas, Rc::new(Nowhere)),
+            reader: Reader::new(&self.replicas, Rc::<Nowhere>::default()),
         })
     }
 
@@ -141,4 +142,20 @@ fn a_coordinator_of_an_earlier_epoch_can_neither_load_nor_append() {
     assert_eq!(rig.coordinator_log().append_error(KEY), Some(ErrorCode::NotCoordinator));
     assert!(rig.coordinator_log().append(KEY, &records(1), Author::Coordinator).is_err());
     assert!(rig.base_offsets().is_empty());
+}
+
+#[test]
+fn offsets_that_a_copied_log_lacks_are_no_lag() {
+    let rig = Rig::new();
+    rig.assign(OTHER, 0);
+    rig.copy(
+        rig.position().unwrap(),
+        ReplicaData { high_watermark: 12, ..response(vec![batch(0, 0), batch(10, 0)]) },
+    );
+    rig.commit();
+    rig.assign(ME, 1);
+    let lags = Lags::new(&rig.replicas, Reader::new(&rig.replicas, Rc::<Nowhere>::default()));
+    lags.position(KEY, 0).expect("the replica leads");
+    rig.run_tasks();
+    assert_eq!(lags.position(KEY, 0).unwrap().lag.unwrap().records, 4);
 }

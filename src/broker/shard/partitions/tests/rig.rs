@@ -54,13 +54,15 @@ pub(super) struct Rig {
     pub(super) logs: Rc<MemoryLogs>,
     /// What the replica has sent to the other parts of the shard.
     pub(super) sent: RefCell<Vec<ShardMessage>>,
+    world: Rc<Nowhere>,
 }
 
 impl Rig {
     pub(super) fn new() -> Rc<Self> {
+        let world = Rc::<Nowhere>::default();
         let log_dirs = LogDirs::new(&["data".to_owned()], 1, Absence::None);
         let setup = NodeSetup {
-            world: Rc::new(Nowhere),
+            world: world.clone(),
             conf: Rc::new(BrokerConf::defaults()),
             node: NodeInfo {
                 id: ME.0,
@@ -85,12 +87,12 @@ impl Rig {
         let meter = replicas.busy_topics().meter(KEY.topic, &"t".into());
         let replica = Replica::new(ME, RULES, RecoveredState::default());
         replicas.insert(Partition::new(KEY, replica, LogStatus::default(), "t".into(), meter));
-        let rig = Rc::new(Rig { replicas, logs, sent: RefCell::default() });
+        let rig = Rc::new(Rig { replicas, logs, sent: RefCell::default(), world });
         node.set_router(Rc::downgrade(&rig) as _);
         rig
     }
 
-    /// Makes `leader` the leader, and the only replica in sync.
+    /// The replica is in sync. As the leader, it is the only one.
     pub(super) fn assign(&self, leader: NodeId, epoch: i32) {
         let member = |id| AssignedReplica { id, broker_epoch: BrokerEpoch(1), is_active: true };
         let assignment = Box::new(Assignment {
@@ -98,7 +100,7 @@ impl Rig {
             leader_epoch: LeaderEpoch(epoch),
             partition_epoch: PartitionEpoch(epoch),
             replicas: [ME, OTHER].map(member).into(),
-            isr: vec![leader],
+            isr: if leader == ME { vec![ME] } else { vec![OTHER, ME] },
             elr: Vec::new(),
             unclean_epoch: None,
             registered: true,
@@ -117,6 +119,11 @@ impl Rig {
         let times = FlushTimes { begun: Duration::ZERO, written: Duration::ZERO, durable: Duration::ZERO };
         step_durable(&self.replicas, &[(KEY, self.logs.make_durable(KEY))], times);
     }
+
+    /// Runs the spawned tasks to their ends.
+    pub(super) fn run_tasks(&self) {
+        self.world.tasks.take().into_iter().for_each(futures_lite::future::block_on);
+    }
 }
 
 impl Route for Rig {
@@ -126,7 +133,10 @@ impl Route for Rig {
 }
 
 /// A world in which no time passes, and an object store without records.
-pub(super) struct Nowhere;
+#[derive(Default)]
+pub(super) struct Nowhere {
+    tasks: RefCell<Vec<Task>>,
+}
 
 #[async_trait(?Send)]
 impl Runtime for Nowhere {
@@ -177,8 +187,8 @@ impl Runtime for Nowhere {
     ) -> Result<Box<dyn Stream>, NetError> {
         unreachable!("a connection")
     }
-    fn spawn_boxed(&self, _: Task) {
-        unreachable!("a task")
+    fn spawn_boxed(&self, task: Task) {
+        self.tasks.borrow_mut().push(task);
     }
     fn sleep(&self, _: Duration) -> Task {
         Box::pin(std::future::pending())
