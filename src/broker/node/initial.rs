@@ -84,11 +84,11 @@ fn commands(
     let (initial, id) = (&conf.initial, || TopicId::from_random(world.random(), world.random()));
     let mut all = Vec::new();
     if initial.has_coordinators {
-        let of_groups = [OFFSETS_TOPIC, STATE_TOPIC].map(|name| create_group_topic(conf, name, id()));
+        let of_groups = [OFFSETS_TOPIC, STATE_TOPIC].map(|name| create_group_topic(conf, 1, name, id()));
         all.extend(
             of_groups
                 .into_iter()
-                .chain([create_transaction_topic(conf, id())])
+                .chain([create_transaction_topic(conf, 1, id())])
                 .map(|it| ("initial.coordinators", it)),
         );
     }

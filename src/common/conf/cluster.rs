@@ -78,6 +78,8 @@ pub struct ClusterConf {
     /// The initial voters of the metadata quorum, sorted by ID. In a single-node cluster, the node is the only voter.
     /// Later changes of the voters are recorded in the metadata log.
     pub voters: Vec<Voter>,
+    /// Whether the node takes in other brokers, but must not wait for them.
+    pub may_stay_alone: bool,
     /// Time between heartbeats of a broker to the active controller.
     pub heartbeat_interval: Duration,
     /// Time without a heartbeat after which the active controller fences a broker.
@@ -133,6 +135,7 @@ impl ClusterConf {
             peer_secret_required: is("peer.secret.required"),
             peer_tls: PeerTlsSettings::of(layers, &voters)?,
             voters,
+            may_stay_alone: layers.may_stay_alone,
             heartbeat_interval: ms("broker.heartbeat.interval.ms"),
             session_timeout: ms("broker.session.timeout.ms"),
             registration_timeout: ms("initial.broker.registration.timeout.ms"),
@@ -158,10 +161,12 @@ impl ClusterConf {
         self.peer_listen.is_some()
     }
 
-    /// Replication factor of an internal topic: as configured, or 1 on a node without peers.
+    /// Replication factor of a new internal topic in a cluster with so many `brokers`: as configured, or 1 on a node that may
+    /// never have company. The topic grows if brokers join.
     #[must_use]
-    pub fn internal_replication_factor(&self, configured: i16) -> i16 {
-        if self.has_peers() { configured } else { 1 }
+    pub fn internal_replication_factor(&self, configured: i16, brokers: usize) -> i16 {
+        let is_alone = !self.has_peers() || self.may_stay_alone && brokers <= 1;
+        if is_alone { 1 } else { configured }
     }
 
     /// Whether the node is one of the initial voters.

@@ -68,6 +68,8 @@ pub struct ConfigLayers {
     pub roll_call: Option<RollCall>,
     /// The text that such a container must write to `peer.secret.file` before it starts.
     pub derived_peer_secret: Option<String>,
+    /// Whether such a container is a sole voter with both roles, whose settings don't show whether further brokers will come.
+    pub(super) may_stay_alone: bool,
 }
 
 /// Omits the values, because some are secret.

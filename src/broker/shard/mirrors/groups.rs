@@ -207,6 +207,7 @@ async fn read(
 pub(super) async fn create_group_topic(node: &NodeContext, name: &'static str) {
     if node.view().read().topic(name).is_none() {
         let id = TopicId::from_random(node.world().random(), node.world().random());
-        node.command(vec![ringlog_api::create_group_topic(node.conf(), name, id)]).await;
+        let brokers = node.view().read().brokers().count();
+        node.command(vec![ringlog_api::create_group_topic(node.conf(), brokers, name, id)]).await;
     }
 }

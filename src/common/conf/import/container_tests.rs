@@ -253,7 +253,9 @@ fn a_node_that_names_others_is_a_member_or_calls_the_roll_or_refuses() {
     assert_eq!(fate(&[zookeeper, "KAFKA_BROKER_ID=2 KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1"]), first);
     assert_eq!(fate(&[zookeeper, "KAFKA_DEFAULT_REPLICATION_FACTOR=2"]), None);
     assert_eq!(fate(&[SINGLE]), Some((false, Some(RollCallPart::Alone))));
-    assert_eq!(fate(&[SINGLE, "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=2"]), Some((true, None)));
+    let replicas = "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=2";
+    assert_eq!(fate(&[SINGLE, replicas]), Some((false, Some(RollCallPart::Alone))));
+    assert_eq!(fate(&[SINGLE, replicas, "RINGLOG_PEER_SECRET_FILE=/secret"]), Some((true, None)));
     assert_eq!(
         fate(&[SINGLE, "KAFKA_NODE_ID=2 KAFKA_ADVERTISED_LISTENERS=IN://b:1,CONTROLLER://b:2"]),
         joining
@@ -265,6 +267,18 @@ fn a_node_that_names_others_is_a_member_or_calls_the_roll_or_refuses() {
     assert_eq!(fate(&[dynamic, several]), None);
     let voters = "STORAGE_FORMAT_ARGS=--initial-controllers~1@kafka:9093:A,2@other:9093:B";
     assert_eq!(fate(&[dynamic, several, voters]), Some((true, None)));
+}
+
+#[test]
+fn a_sole_voter_that_takes_in_brokers_doesnt_wait_for_them() {
+    let factors = |more: &str| {
+        let cluster = in_tests(&[SINGLE, "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=3", more]).unwrap().cluster;
+        assert!(cluster.has_peers());
+        [1, 2].map(|brokers| cluster.internal_replication_factor(3, brokers))
+    };
+    assert_eq!(factors(""), [1, 3]);
+    assert_eq!(factors(VOTERS), [3, 3]);
+    assert_eq!(factors("KAFKA_NODE_ID=2 KAFKA_PROCESS_ROLES=broker KAFKA_LISTENERS=IN://b:1"), [3, 3]);
 }
 
 #[test]

@@ -22,7 +22,7 @@ const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 const NO_ZOOKEEPER: &str = "Ringlog has no ZooKeeper, so several brokers need KAFKA_CONTROLLER_QUORUM_VOTERS and a controller listener instead";
 const NO_VOTERS: &str =
     "the nodes of a cluster need its controllers as ID@HOST:PORT in KAFKA_CONTROLLER_QUORUM_VOTERS";
-const LONE_VOTER: &str = "this controller runs as a single broker; it takes in others if its KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR is 2 or more";
+const LONE_VOTER: &str = "this controller runs as a single broker; it takes in others if its KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR is 2 or more and, outside the image for tests, all nodes have a RINGLOG_PEER_SECRET_FILE";
 
 /// A node's settings may not show that it has company: all brokers of a ZooKeeper look like lone ones. So the nodes that name the
 /// same coordinator ask each other at their start.
@@ -52,11 +52,14 @@ impl Import<'_> {
         self.peek(factor).is_some_and(|it| it != "1")
     }
 
-    /// Whether a sole voter expects brokers beside itself.
-    pub(super) fn expects_brokers(&self) -> bool {
-        self.peek(VOTERS).is_some()
-            && self.peek("process.roles").is_some()
+    /// Whether the node is a sole voter with both roles that takes in other brokers. The replication factor is only a hint, for
+    /// which no port opens without a secret outside of tests.
+    pub(super) fn expects_brokers(&self, container: Container<'_>, has_secret: bool) -> bool {
+        self.peek(VOTERS).is_some_and(|it| parts(it).count() == 1)
+            && self.own_voter().is_some()
+            && self.peek("process.roles").is_some_and(|it| it.contains("broker"))
             && self.has_replicas(OFFSETS_FACTOR)
+            && (container.is_for_tests || has_secret)
     }
 
     /// The refusal of a broker whose settings show that its ZooKeeper has further brokers.

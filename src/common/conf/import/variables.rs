@@ -91,6 +91,7 @@ impl ConfigLayers {
         }
         let has_secret = !self.value("peer.secret.file").0.is_empty()
             || container.variable("RINGLOG_PEER_SECRET_FILE").is_some();
+        self.may_stay_alone = import.expects_brokers(container, has_secret);
         self.derived_peer_secret = import.container(container, has_secret);
         self.roll_call = import.roll_call().map(|it| RollCall { refusal: named(&it.refusal), ..it });
         import.refusals.take().iter().for_each(|line| self.add_problem(named(line)));
@@ -125,7 +126,7 @@ impl<'a> Import<'a> {
         std::mem::take(&mut self.missing)
             .into_iter()
             .for_each(|line| self.refusals.get_mut().push(line + "; set a whole number"));
-        self.cluster(self.expects_brokers());
+        self.cluster(self.expects_brokers(container, has_secret));
         self.authorization();
         self.missing.clear();
         for guard in self.foreign_guards() {

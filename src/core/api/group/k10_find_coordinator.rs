@@ -37,9 +37,11 @@ fn plan_decoded(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan 
     let kind = request.key_type;
     let create = match kind {
         GROUP if absent(OFFSETS_TOPIC) => create_topic(context, OFFSETS_TOPIC),
-        TRANSACTION if absent(TRANSACTIONS_TOPIC) => {
-            txn::create_transaction_topic(context.conf, context.new_topic_id())
-        }
+        TRANSACTION if absent(TRANSACTIONS_TOPIC) => txn::create_transaction_topic(
+            context.conf,
+            context.cluster.brokers().count(),
+            context.new_topic_id(),
+        ),
         _ => return answer(context, request),
     };
     // The internal topic is created only if the client may see at least one of the keys.
@@ -65,13 +67,14 @@ fn authorize(context: &Context<'_>, kind: i8, key: &str) -> Result<(), ErrorCode
 
 /// The command that creates `__consumer_offsets` with Apache Kafka's settings, or `__share_group_state` with the same.
 pub(crate) fn create_topic(context: &Context<'_>, name: &'static str) -> Command {
-    create_group_topic(context.conf, name, context.new_topic_id())
+    create_group_topic(context.conf, context.cluster.brokers().count(), name, context.new_topic_id())
 }
 
-/// Like `create_topic`, outside of a request.
+/// Like `create_topic`, outside of a request. `brokers` is the number of registered ones.
 #[must_use]
 pub fn create_group_topic(
     broker: &ringlog_conf::BrokerConf,
+    brokers: usize,
     name: &'static str,
     id: ringlog_base::TopicId,
 ) -> Command {
@@ -85,7 +88,9 @@ pub fn create_group_topic(
         name: name.into(),
         id,
         partitions: conf.topic_partitions,
-        replication_factor: broker.cluster.internal_replication_factor(conf.topic_replication_factor),
+        replication_factor: broker
+            .cluster
+            .internal_replication_factor(conf.topic_replication_factor, brokers),
         assignment: SortedMap::new(),
         configs,
     };

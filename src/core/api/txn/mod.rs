@@ -135,11 +135,16 @@ fn with_new_producer_id(
     )
 }
 
-/// The command that creates `__transaction_state` with Apache Kafka's settings.
+/// The command that creates `__transaction_state` with Apache Kafka's settings. `brokers` is the number of registered ones.
 #[must_use]
-pub fn create_transaction_topic(broker: &ringlog_conf::BrokerConf, id: ringlog_base::TopicId) -> Command {
+pub fn create_transaction_topic(
+    broker: &ringlog_conf::BrokerConf,
+    brokers: usize,
+    id: ringlog_base::TopicId,
+) -> Command {
     let conf = &broker.transactions;
-    let replication_factor = broker.cluster.internal_replication_factor(conf.topic_replication_factor);
+    let replication_factor =
+        broker.cluster.internal_replication_factor(conf.topic_replication_factor, brokers);
     let configs = SortedMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
         ("min.insync.replicas".to_owned(), conf.topic_min_isr.min(replication_factor).to_string()),
