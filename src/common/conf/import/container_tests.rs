@@ -62,6 +62,9 @@ fn every_variable_is_applied_or_listed() {
 fn a_further_broker_of_a_zookeeper_refuses_to_be_a_cluster_of_its_own() {
     let start = |id: u16| conf(&[&format!("KAFKA_ZOOKEEPER_CONNECT=zk:2181 KAFKA_BROKER_ID={id}")]).is_ok();
     assert_eq!([1, 1001, 2, 102].map(start), [true, true, false, false]);
+    let refusal =
+        conf(&["KAFKA_ZOOKEEPER_CONNECT=zk:2181 KAFKA_DEFAULT_REPLICATION_FACTOR='1'"]).unwrap_err();
+    assert!(refusal.contains("KAFKA_DEFAULT_REPLICATION_FACTOR"), "{refusal}");
 }
 
 #[test]
@@ -251,6 +254,7 @@ fn a_node_that_names_others_is_a_member_or_calls_the_roll_or_refuses() {
     let zookeeper = "KAFKA_ZOOKEEPER_CONNECT=zk:2181";
     assert_eq!(fate(&[zookeeper, "KAFKA_BROKER_ID=0"]), first);
     assert_eq!(fate(&[zookeeper, "KAFKA_BROKER_ID=2 KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1"]), first);
+    assert_eq!(fate(&[zookeeper, "KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR=3"]), first);
     assert_eq!(fate(&[zookeeper, "KAFKA_DEFAULT_REPLICATION_FACTOR=2"]), None);
     assert_eq!(fate(&[SINGLE]), Some((false, Some(RollCallPart::Alone))));
     let replicas = "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=2";

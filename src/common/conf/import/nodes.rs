@@ -49,7 +49,7 @@ pub enum RollCallPart {
 
 impl Import<'_> {
     fn has_replicas(&self, factor: &str) -> bool {
-        self.peek(factor).is_some_and(|it| it != "1")
+        self.peek(factor).and_then(|it| it.parse::<i32>().ok()).is_some_and(|it| it > 1)
     }
 
     /// Whether the node is a sole voter with both roles that takes in other brokers. The replication factor is only a hint, for
@@ -64,8 +64,7 @@ impl Import<'_> {
 
     /// The refusal of a broker whose settings show that its ZooKeeper has further brokers.
     pub(super) fn zookeeper_cluster(&self) -> Option<String> {
-        let factors =
-            [OFFSETS_FACTOR, "default.replication.factor", "transaction.state.log.replication.factor"];
+        let factors = [OFFSETS_FACTOR, "default.replication.factor"];
         // Lone and first brokers have IDs such as 0, 1, 101 and 1001. Kafka's default needs three brokers.
         let is_further = self.own_id().and_then(|id| id.parse::<i32>().ok()).is_some_and(|id| id % 100 > 1)
             && self.peek(OFFSETS_FACTOR).is_none();
