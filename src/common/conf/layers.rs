@@ -72,6 +72,13 @@ pub struct ConfigLayers {
     pub(super) may_stay_alone: bool,
 }
 
+/// Properties files and lists of variables keep quotes, which their authors rarely mean.
+fn wrong_value(name: &str, value: &str, source: &ValueSource, why: &str) -> String {
+    let is_quoted = ['"', '\''].iter().any(|it| value.starts_with(*it) && value.ends_with(*it));
+    let advice = if is_quoted { "; the quotes are part of the value, so remove them" } else { "" };
+    format!("{name} = {value} ({source}): {why}{advice}")
+}
+
 /// Omits the values, because some are secret.
 impl fmt::Debug for ConfigLayers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -140,7 +147,7 @@ impl ConfigLayers {
                     let of = (listener.to_lowercase(), key.name);
                     self.listener_values.insert(of, (value.to_owned(), source));
                 }
-                Err(why) => self.problems.push(format!("{name} = {value} ({source}): {why}")),
+                Err(why) => self.problems.push(wrong_value(name, value, &source, &why)),
             };
         }
         match key(name) {
@@ -150,7 +157,7 @@ impl ConfigLayers {
                     if key.kind == ConfigType::Address { address::strip_plaintext(value) } else { value };
                 match key.kind.check(plain) {
                     Ok(()) => drop(self.values.insert(key.name, (plain.to_owned(), source))),
-                    Err(why) => self.problems.push(format!("{name} = {value} ({source}): {why}")),
+                    Err(why) => self.problems.push(wrong_value(name, value, &source, &why)),
                 }
             }
         }
@@ -379,6 +386,16 @@ mod tests {
         ] {
             assert!(problems.contains(part), "{problems}");
         }
+    }
+
+    #[test]
+    fn quotes_are_named_as_the_cause_of_a_wrong_value() {
+        let blames_quotes = |value: &str| {
+            let mut layers = ConfigLayers::default();
+            layers.add_environment([("RINGLOG_NODE_ID".to_owned(), value.to_owned())].into_iter());
+            layers.problems()[0].contains("quotes")
+        };
+        assert_eq!(["\"1\"", "'1'", "one"].map(blames_quotes), [true, true, false]);
     }
 
     #[test]
