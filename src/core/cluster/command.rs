@@ -453,7 +453,7 @@ pub struct QuorumReplicaInfo {
     pub end: u64,
     /// When the leader last heard from the node, in milliseconds of the wall clock; -1 if unknown.
     pub heard_ms: i64,
-    /// Equals `heard_ms` if the node has all committed entries; -1 if the node is behind.
+    /// When the node last had all committed entries; -1 if unknown. Equals `heard_ms` if it has them now.
     pub caught_up_ms: i64,
 }
 

@@ -51,7 +51,8 @@ impl State {
             let directory = member.map_or([0; 16], |member| member.directory);
             let heard_ms = if id == this { now_ms } else { voter.heard_ms(id).unwrap_or(-1) };
             let end = end.unwrap_or(0);
-            let caught_up_ms = if end >= standing.committed { heard_ms } else { -1 };
+            let caught_up_ms =
+                if end >= standing.committed { heard_ms } else { voter.caught_up_ms(id).unwrap_or(-1) };
             QuorumReplicaInfo { id, host, port, directory, end, heard_ms, caught_up_ms }
         };
         let of_member = |it: &MemberStatus| facts(it.member.id, it.last, Some(&it.member));

@@ -44,6 +44,8 @@ pub(super) struct Voter {
     outgoing: SortedMap<NodeId, Rc<Outgoing>>,
     /// The time by the wall clock, in ms, at which something was last received from each node.
     heard: SortedMap<NodeId, i64>,
+    /// The same for the last message after which this node, as the leader, knew the sender to have all committed entries.
+    caught_up: SortedMap<NodeId, i64>,
     followed: Option<FollowedLeader>,
 }
 
@@ -103,6 +105,7 @@ impl MetadataQuorum {
 
             outgoing: SortedMap::new(),
             heard: SortedMap::new(),
+            caught_up: SortedMap::new(),
             followed: None,
         })
     }
@@ -305,6 +308,19 @@ impl MetadataQuorum {
         for bytes in messages {
             self.step(QuorumInput::Message { from, bytes }, out);
         }
+        self.note_caught_up(from);
+    }
+
+    /// A majority commits each entry before the other voters have it, so a healthy voter is often behind for a moment.
+    fn note_caught_up(&self, node: NodeId) {
+        let (now_ms, state) = (self.node.world().wall_ms(), &mut *self.state.borrow_mut());
+        let is_leader = state.role.leader == Some(self.node.id());
+        if is_leader && let Some(voter) = &mut state.voter {
+            let status = voter.machine.status();
+            if status.members.iter().any(|it| it.member.id == node && it.last >= Some(status.committed)) {
+                voter.caught_up.insert(node, now_ms);
+            }
+        }
     }
 
     /// The connection to another node broke. If that node leads the quorum, it may have failed. A follower that has
@@ -416,6 +432,10 @@ impl Voter {
 
     pub(super) fn heard_ms(&self, node: NodeId) -> Option<i64> {
         self.heard.get(&node).copied()
+    }
+
+    pub(super) fn caught_up_ms(&self, node: NodeId) -> Option<i64> {
+        self.caught_up.get(&node).copied()
     }
 
     fn step(&mut self, input: QuorumInput, this: NodeId, effects: &mut QuorumEffects) -> Stepped {
