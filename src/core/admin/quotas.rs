@@ -36,11 +36,18 @@ pub fn list() -> Operation<Vec<(Entity, Quotas)>> {
 /// Trims the names that a person has typed for a new quota. Unlike in an ACL, a user has no `User:` in front.
 #[must_use]
 pub fn tidied(entity: Entity) -> Entity {
-    let tidy = |kind: &str, name: String| match name.trim().split_once(':') {
-        Some((first, user)) if kind == "user" && first.eq_ignore_ascii_case("User") => user.trim().to_owned(),
-        _ => name.trim().to_owned(),
-    };
+    let tidy =
+        |kind: &str, name: String| if kind == "user" { tidied_user(&name) } else { name.trim() }.to_owned();
     entity.into_iter().map(|(kind, name)| (kind.clone(), name.map(|name| tidy(&kind, name)))).collect()
+}
+
+/// A user's name without spaces around it, and without `User:`.
+#[must_use]
+pub fn tidied_user(name: &str) -> &str {
+    match name.trim().split_once(':') {
+        Some((first, user)) if first.eq_ignore_ascii_case("User") => user.trim(),
+        _ => name.trim(),
+    }
 }
 
 /// Sets quotas of an entity. A quota without a value is removed.

@@ -244,6 +244,11 @@ impl Planner<'_> {
 
     fn users(&mut self, sets_passwords: bool) {
         for (user, wanted) in &self.file.users {
+            let tidy = quotas::tidied_user(user);
+            if tidy != user && !self.cluster.users.contains_key(user) {
+                let value = format!("{UNTIDY}; did you mean {tidy}?");
+                self.mistakes.push(Lined { line: wanted.line, value });
+            }
             let has = self.cluster.users.get(user).filter(|_| !sets_passwords);
             let missing = wanted.value.0.iter().filter(|it| has.is_none_or(|has| !has.contains(*it)));
             self.add(

@@ -119,7 +119,7 @@ pub fn parse(text: &str) -> Result<Declaration, Vec<Mistake>> {
         }]
     })?;
     let (topics, users) = (reader.each(file.topic, topic), reader.each(file.user, user));
-    let groups = reader.each(file.group, |it| Ok((it.name, settings(it.settings)?)));
+    let groups = reader.each(file.group, group);
     let acls = reader.each(file.acl, acls).into_iter();
     let declaration = Declaration {
         unmanaged_topics: file.unmanaged_topics,
@@ -148,6 +148,13 @@ fn topic(
         return Err(format!("topic {name} needs at least one partition and one replica"));
     }
     Ok((name, Topic { partitions, replicas, settings: settings(table)? }))
+}
+
+fn group(table: GroupTable) -> Result<(String, Settings), String> {
+    if table.name.is_empty() {
+        return Err("a group needs a name".to_owned());
+    }
+    Ok((table.name, settings(table.settings)?))
 }
 
 /// Flattens nested tables, because TOML parses an unquoted `retention.ms` as one.

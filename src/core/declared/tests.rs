@@ -114,6 +114,9 @@ fn a_mistake_has_its_line_and_its_cause() {
         ("user = \"alice\"", "user = \"User:alice\"", 34, "quotas of client-id (default) and user alice?"),
         ("[[group]]", "[[topic]]\nname = 'a.b'\n[[topic]]\nname = 'a_b'\n[[group]]", 14, "collides with a.b"),
         ("[[group]]", "[[topic]]\nname = '__consumer_offsets'\n[[group]]", 12, "itself"),
+        ("../alice", "User:alice", 16, "did you mean alice?"),
+        ("../alice", "alice ", 16, "did you mean alice?"),
+        ("[[group]]", "[[group]]\nname = ''\n[[group]]", 12, "needs a name"),
         ("12.5", "-1", 34, "above 0"),
     ] {
         let mistakes = parse(&FILE.replace(right, wrong))
