@@ -68,6 +68,8 @@ fn only_the_operator_gives_up_the_records_of_a_missing_file() {
     cluster.expect(&with_admin(&cluster, "cluster give-up 1"), "");
     assert!(doctor().contains("Records are lost: offsets 0 to 1 of t-0"));
     cluster.expect("produce t", "three\n");
+    cluster.expect("group reset g --topic t --to earliest", "");
+    assert_eq!(cluster.json("group lag g")["lag"], 1, "lost records don't wait");
     assert_eq!(cluster.expect("consume t --stop-at-end", ""), "three\n");
 }
 

@@ -57,7 +57,7 @@ enum Progress {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Version {
     epoch: LeaderEpoch,
-    /// The end of the segments that compaction has cleaned, and their size.
+    /// The end of the segments that compaction has cleaned or that have lost records, and their size.
     gaps_end: Offset,
     sparse_bytes: u64,
 }
@@ -169,8 +169,9 @@ impl Lags {
     /// The census of a partition, without what has changed since it was read.
     fn counted<'a>(&self, state: &'a mut State, partition: &Partition) -> &'a mut Counted {
         let (key, log, logs) = (partition.key(), partition.replica().log(), self.replicas.reader());
+        let marks = logs.marks(key);
         let mut version =
-            Version { epoch: log.epoch(), gaps_end: logs.marks(key).first_dirty, sparse_bytes: 0 };
+            Version { epoch: log.epoch(), gaps_end: marks.first_dirty.max(marks.lost_end), sparse_bytes: 0 };
         if version.gaps_end > log.log_start() {
             let cleaned = logs
                 .segments_after(key, log.log_start())

@@ -80,6 +80,7 @@ impl LogReader for Shared {
         LogMarks {
             durable_start: log.checkpointed().log_start,
             first_dirty: log.first_dirty(),
+            lost_end: log.lost().ranges().iter().map(|it| it.end).max().unwrap_or(0),
             cut_epoch: log.cut_epoch(),
             is_truncating: log.is_truncating(),
         }

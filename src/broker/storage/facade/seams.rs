@@ -23,6 +23,8 @@ pub struct LogMarks {
     pub durable_start: Offset,
     /// Compaction has cleaned the log below this offset.
     pub first_dirty: Offset,
+    /// No recorded loss lies at or after this offset.
+    pub lost_end: Offset,
     /// The epoch of the last `LogWriter::note_cut`.
     pub cut_epoch: Option<LeaderEpoch>,
     /// The end of the log is being removed.
