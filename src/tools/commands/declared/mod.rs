@@ -27,6 +27,8 @@ use std::time::Duration;
 /// How long a broker may take to learn of the changes.
 const SETTLING_MAX: Duration = Duration::from_secs(15);
 
+const STALE: &str = "the broker reaches no active controller, so it may have missed changes";
+
 #[derive(Clone, Debug, Args)]
 pub struct SourceFlags {
     /// The TOML file. `ringlog export` prints one to begin with.
@@ -136,6 +138,9 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
     let text =
         text.map_err(|error| vec![Lined { line: 0, value: format!("{}: {error}", flags.file.display()) }])?;
     let file = ringlog_declared::parse(&text)?;
+    if session.staleness().await?.is_some() {
+        return Err(vec![Lined { line: 0, value: STALE.to_owned() }].into());
+    }
     let plan = ringlog_declared::plan(&file, &survey::survey(session, &file).await?, flags.passwords)?;
     let refusals = execute(session, &plan.changes, Mode::Check).await?;
     if !refusals.is_empty() {
@@ -270,6 +275,7 @@ async fn settle(
 }
 
 pub(crate) async fn export(session: &mut Session) -> Result<Report, ClientError> {
+    let problems = Vec::from_iter(session.staleness().await?.map(|_| STALE.to_owned()));
     super::print(&ringlog_declared::export(&survey::survey(session, &Declaration::default()).await?));
-    Ok(Report::default())
+    Ok(Report { problems, ..Report::default() })
 }
