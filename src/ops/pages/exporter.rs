@@ -19,11 +19,12 @@ pub(crate) fn write_metrics(node: &dyn NodeHandle, metrics: &Registry, lags: &La
     let led =
         replicas.iter().filter_map(|(_, it)| Some(((&*it.topic, it.partition.partition.0), it.offsets?)));
     let is_controller = (0..metrics.shards()).any(|it| metrics.of(it.into()).shard.is_active_controller());
+    let is_stale = !is_controller && metrics.of(0).node.controller_id.get().cast_signed() < 0;
     if let Some(layout) = layout(node) {
         if is_controller {
             write_cluster(&layout, text);
         }
-        write_partitions(&layout, &led.collect(), is_controller, text);
+        write_partitions(&layout, &led.collect(), is_controller, is_stale, text);
     }
     write_groups(lags, text);
 }
@@ -45,6 +46,7 @@ fn write_partitions(
     layout: &Layout,
     offsets: &SortedMap<(&str, i32), (Offset, Offset)>,
     is_controller: bool,
+    is_stale: bool,
     text: &mut MetricsText,
 ) {
     let all =
@@ -65,6 +67,10 @@ fn write_partitions(
         Some(it.leader.is_some_and(|id| it.replicas.first() == Some(&id)).into())
     });
     write(families::KAFKA_REPLICAS, &|_, it| it.replicas.len().try_into().ok());
+    // Only the active controller removes replicas from the ISR, so dead ones would look healthy.
+    if is_stale {
+        return;
+    }
     write(families::KAFKA_IN_SYNC, &|_, it| it.in_sync.len().try_into().ok());
     write(families::KAFKA_UNDER_REPLICATED, &|_, it| Some(it.missing().next().is_some().into()));
 }
@@ -131,6 +137,7 @@ mod tests {
                 &layout,
                 &[(("t", node - 1), (3, 7))].into_iter().filter(|_| node < 3).collect(),
                 node == 3,
+                false,
                 &mut text,
             );
         }
@@ -148,5 +155,16 @@ mod tests {
             "current_offset",
         ];
         assert_eq!(names.map(values), ["1 2 -1", "1 0 0", "1 1 0", "1 1 1", "7 7"]);
+
+        let mut text = MetricsText::new(TextFormat::Prometheus);
+        write_partitions(
+            &Layout { node: 1, topics, ..Layout::default() },
+            &SortedMap::new(),
+            false,
+            true,
+            &mut text,
+        );
+        let text = text.finish();
+        assert!(text.contains("_leader{") && !text.contains("_in_sync_replica{"), "{text}");
     }
 }
