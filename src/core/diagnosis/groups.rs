@@ -265,7 +265,7 @@ fn overrun(facts: &Facts, group: &str, readings: &[&Reading]) -> Option<Finding>
     let count = plural(lost.iter().map(|it| missed(it)).sum::<i64>(), "record");
     Some(Kind::GroupOverrun.warning(
         format!(
-            "{count} of {} were deleted before group {group} had read them.{}",
+            "Up to {count} of {} were deleted before group {group} had read them.{}",
             partitions(&lost),
             retention(facts, topic)
         ),
