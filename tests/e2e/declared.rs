@@ -47,7 +47,8 @@ fn the_file_of_the_guide_is_applied_once_and_its_export_makes_the_same_cluster()
     second.expect(&format!("apply {}", save(&folder, &exported)), "");
     assert_eq!(second.json(&format!("plan {file} --check")), json!({ "changes": [], "deletions": [] }));
     assert_eq!(second.expect("export", ""), exported);
-    assert_eq!(second.json(&format!("apply {} --delete", save(&folder, "")))["applied"], 6);
+    assert!(second.refused(&format!("apply {} --delete", save(&folder, ""))).contains("the file is empty"));
+    assert_eq!(second.json(&format!("apply {} --delete", save(&folder, "topic = []")))["applied"], 6);
     assert!(!second.expect("export", "").contains("[["));
 }
 

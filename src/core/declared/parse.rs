@@ -110,6 +110,11 @@ impl Reader {
 /// # Errors
 /// The mistakes, in the order of their lines.
 pub fn parse(text: &str) -> Result<Declaration, Vec<Mistake>> {
+    // A failed `export > FILE` leaves an empty file, with which `--delete` would remove everything.
+    if text.trim().is_empty() {
+        let value = "the file is empty; write `topic = []` if the cluster shall have nothing".to_owned();
+        return Err(vec![Lined { line: 1, value }]);
+    }
     let mut reader =
         Reader { line_ends: text.match_indices('\n').map(|it| it.0).collect(), mistakes: Vec::new() };
     let file: File = toml::from_str(text).map_err(|error: toml::de::Error| {
