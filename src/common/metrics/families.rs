@@ -123,7 +123,7 @@ families! {
     Gauge KAFKA_LAG = "kafka_consumergroup_lag", "Records that wait for a group in a partition; -1 if that is unknown.";
     Gauge KAFKA_LAG_SUM = "kafka_consumergroup_lag_sum",
         "Records that wait for a group in a topic, as far as known. It is left out instead of a 0 that isn't certain.";
-    Gauge KAFKA_MEMBERS = "kafka_consumergroup_members", "Members of a consumer group that have partitions.";
+    Gauge KAFKA_MEMBERS = "kafka_consumergroup_members", "Members of a consumer group.";
     Counter PROCESS_CPU = "process_cpu_seconds_total", "Processor time used by the process.";
     Gauge PROCESS_START = "process_start_time_seconds", "Start of the process, since 1970.";
     Gauge PROCESS_RESIDENT = "process_resident_memory_bytes", "Resident memory of the process.";

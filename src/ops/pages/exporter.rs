@@ -6,7 +6,7 @@
 use crate::findings::layout;
 use crate::lag::{Lags, PartitionLag};
 use crate::usage::read_list;
-use ringlog_base::{Offset, SortedMap, SortedSet};
+use ringlog_base::{Offset, SortedMap};
 use ringlog_metrics::lag::TotalLag;
 use ringlog_metrics::layout::{Layout, Partition};
 use ringlog_metrics::{MetricsText, Registry, Sum, families};
@@ -108,8 +108,9 @@ fn write_groups(lags: &Lags, text: &mut MetricsText) {
     });
     let mut samples = text.family(families::KAFKA_MEMBERS);
     for (group, lag) in whole() {
-        let readers = lag.partitions.iter().map(|it| &*it.commit.reader).filter(|it| !it.is_empty());
-        samples.sample(&[("consumergroup", group)], SortedSet::from_iter(readers).len());
+        if let Some(members) = lag.partitions.iter().find_map(|it| it.commit.members) {
+            samples.sample(&[("consumergroup", group)], members);
+        }
     }
 }
 

@@ -391,6 +391,7 @@ mod tests {
                 offset: 1200,
                 rate: 50.0,
                 reader: "consumer\n1".into(),
+                members: None,
             };
             let answer = match query {
                 Query::CommittedOffsets { skip, .. } => {
@@ -443,6 +444,7 @@ mod tests {
             offset,
             rate: 0.0,
             reader: "m".into(),
+            members: None,
         };
         let behind = |it: &ReadPosition| match it.partition {
             2 => Some(LogPosition { start: 10, ..lag(10) }),

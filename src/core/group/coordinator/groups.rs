@@ -275,6 +275,15 @@ impl Group {
         }
     }
 
+    pub(super) fn member_count(&self) -> usize {
+        match self {
+            Group::Classic(group) => group.member_count(),
+            Group::Consumer(group) => group.members().len(),
+            Group::Share(group) => group.member_count(),
+            Group::Streams(group) => group.members().len(),
+        }
+    }
+
     pub(super) fn has_members(&self) -> bool {
         match self {
             Group::Classic(group) => !group.is_empty(),

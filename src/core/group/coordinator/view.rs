@@ -34,6 +34,8 @@ pub struct CommittedOffset {
     pub rate: f64,
     /// The ID of the member that reads the partition. Empty if no member is known to read it.
     pub reader: Str,
+    /// The number of the group's members, with those that have no partition. A node of an earlier release doesn't say.
+    pub members: Option<u32>,
 }
 
 impl CommittedOffset {
@@ -174,11 +176,23 @@ impl<'a> GroupView<'a> {
                 return;
             }
             let owners = self.owners(id);
-            fill(list, self.uncommitted(id, &owners).chain(self.shared(id)), skip, most);
+            let members = Some(
+                self.groups.get(id).map_or(0, |it| u32::try_from(it.member_count()).unwrap_or(u32::MAX)),
+            );
+            let others = self.uncommitted(id, &owners).chain(self.shared(id));
+            fill(list, others.map(|it| CommittedOffset { members, ..it }), skip, most);
             for (topic, partition, offset, it) in self.committed(id, skip).take(most - list.len()) {
                 let reader = owners.get(&(topic.clone(), partition)).cloned().unwrap_or_default();
                 let rate = it.commit_rate.rate(now_ms, it.offset);
-                list.push(CommittedOffset { group: id.clone(), topic, partition, offset, rate, reader });
+                list.push(CommittedOffset {
+                    group: id.clone(),
+                    topic,
+                    partition,
+                    offset,
+                    rate,
+                    reader,
+                    members,
+                });
             }
         }
     }
@@ -301,6 +315,7 @@ impl<'a> GroupView<'a> {
                 partition: place.1,
                 offset: CommittedOffset::NONE,
                 rate: 0.0,
+                members: None,
             }
         })
     }
@@ -316,6 +331,7 @@ impl<'a> GroupView<'a> {
                 partition: state.partition.partition.0,
                 offset: CommittedOffset::AT_LEADER,
                 rate: 0.0,
+                members: None,
                 reader: Str::EMPTY,
             })
         })

@@ -132,7 +132,7 @@ impl StreamsGroup {
         &self.topology
     }
 
-    pub(super) fn members(&self) -> &SortedMap<Str, StreamsMember> {
+    pub(crate) fn members(&self) -> &SortedMap<Str, StreamsMember> {
         &self.members
     }
 

@@ -341,7 +341,7 @@ structs! {
     BusyTopic { topic, generation, produced_bytes, produced_records, fetched_bytes }
     TopicUse { id, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes; offsets }
-    CommittedOffset { group, topic, partition, offset, rate, reader }
+    CommittedOffset { group, topic, partition, offset, rate, reader; members }
     ReadPosition { topic, partition, offset }
     Rebalance {
         epoch, began_ms, duration_ms, causes, causes_total, moves, moves_total, paused_total, pause_ms_max

@@ -147,6 +147,7 @@ fn answers() -> Vec<Answer> {
             offset: 1200,
             rate: 0.5,
             reader: "m-1".into(),
+            members: None,
         }]),
     ]
 }

@@ -157,6 +157,11 @@ impl ShareGroup {
         self.members.is_empty()
     }
 
+    #[must_use]
+    pub fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
     /// Kafka's name of the group's state.
     #[must_use]
     pub fn state(&self) -> &'static str {
