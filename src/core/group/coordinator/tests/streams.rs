@@ -409,3 +409,15 @@ fn operators_see_assigned_partitions_without_a_commit() {
     bench.commit_task(("a", thread.request.member_epoch), 1, 7);
     assert_eq!([0, 2, 4].map(|skip| listed(&bench, skip)).concat(), [(0, -1), (2, -1), (3, -1), (1, 7)]);
 }
+
+#[test]
+fn operators_see_the_members_that_have_no_partition() {
+    let mut bench = with_tasks(1, Pool::unlimited());
+    for name in ["a", "b", "c"] {
+        Thread::new(name).beat(&mut bench);
+    }
+    let (listing, mut list) =
+        (crate::Listing { activity: crate::Activity::HasMembers, group: None }, Vec::new());
+    bench.coordinator.view().list_committed_offsets(listing, 0, &mut 0, 9, &mut list);
+    assert_eq!(Vec::from_iter(list.iter().map(|it| it.members)), [Some(3)]);
+}
