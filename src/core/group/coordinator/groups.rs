@@ -280,7 +280,7 @@ impl Group {
             Group::Classic(group) => group.member_count(),
             Group::Consumer(group) => group.members().len(),
             Group::Share(group) => group.member_count(),
-            Group::Streams(group) => group.members().len(),
+            Group::Streams(group) => group.member_count(),
         }
     }
 

@@ -132,7 +132,11 @@ impl StreamsGroup {
         &self.topology
     }
 
-    pub(crate) fn members(&self) -> &SortedMap<Str, StreamsMember> {
+    pub(crate) fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    pub(super) fn members(&self) -> &SortedMap<Str, StreamsMember> {
         &self.members
     }
 
