@@ -47,7 +47,7 @@ struct Settings {
     #[arg(long, value_name = "FILE", requires = "source")]
     source_config: Option<String>,
     /// Copy the topics whose whole name matches this regular expression [for a new mirror: all].
-    #[arg(long = "topic-pattern", visible_alias = "topics", value_name = "PATTERN")]
+    #[arg(long, value_name = "PATTERN")]
     topics: Option<String>,
     /// Leave out these topics, unless they are copied already.
     #[arg(long, value_name = "PATTERN")]

@@ -58,7 +58,7 @@ pub enum MirrorCommand {
     ///
     /// Stop the source's producers and consumers first. Producers that come here meanwhile are told to retry.
     ///
-    /// For all its topics together, the command demands that the source has got no record for --quiet-for, that all in-sync
+    /// For all its topics together, the command demands that the source has got no record for --quiet, that all in-sync
     /// replicas here have all its acknowledged records, that no transaction is open, and that the settings and the
     /// offsets of all groups can be copied. Without --topic, each selected topic must have a copy. After --timeout it
     /// names the obstacles. Ctrl-C doesn't stop the promotion.

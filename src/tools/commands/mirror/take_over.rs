@@ -39,7 +39,7 @@ pub struct Promote {
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_ms)]
     timeout: i32,
     /// The source must get no record for this long, at most 30s.
-    #[arg(long = "quiet-for", visible_alias = "quiet", value_name = "TIME", default_value = "2s", value_parser = parse_ms)]
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_ms)]
     quiet: i32,
     #[command(flatten)]
     acceptance: Acceptance,
