@@ -392,7 +392,7 @@ impl ProducerStates {
         self.dense_from
     }
 
-    /// Records that some offset below `end` has a marker, or no record.
+    /// Notes that below `end`, not every offset holds a record: there may be transaction markers or gaps.
     pub fn note_sparse_below(&mut self, end: Offset) {
         self.dense_from = self.dense_from.max(end);
     }

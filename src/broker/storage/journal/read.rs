@@ -76,7 +76,7 @@ impl Journal {
         ));
     }
 
-    /// The cached entries of each stream that has any.
+    /// Describes what the cache holds of each stream. Streams with nothing cached are left out.
     pub(crate) fn cached_streams(&self) -> Vec<CachedStream> {
         let stream = |(recent, end): (&VecDeque<RecentEntry>, Address)| {
             let (start, first) = recent.iter().find(|(_, range)| !range.is_evicted())?;

@@ -5,7 +5,7 @@
 //! | `conf`, `dir`, `life`, `owner` | the settings; the signals; the stage from start to stop; the events for the shard |
 //! | `open_logs`, `closed_logs`, `closed_sort` | the logs, and the work on those that aren't open |
 //! | `due_logs`, `orders` | the work that is due: checkpoints and retention; sorting and freeing |
-//! | `disk`, `tickets` | the disk's bandwidth and IOPS, and the queues of all shards for them |
+//! | `disk`, `tickets` | the disk's bandwidth and IOPS; the queues that limit concurrent compactions and moves |
 //! | `shortage` | the logs that are stalled for lack of space, or by a disk that hangs |
 //! | `repairs`, `waits` | the damaged logs; those that wait for files |
 //! | `deadlines`, `erasure` | by when deleted records leave the journal; the request to erase them at once |

@@ -32,7 +32,7 @@ pub(super) struct Committer {
     logs: Rc<OpenLogs>,
     disk: Rc<DiskState>,
     shortage: Rc<Shortage>,
-    /// For each stream, when the entry that takes batches was first found waiting.
+    /// For each stream, the time since which its next entry has been waiting to be written.
     waiting_since: [Cell<Option<Duration>>; STREAMS],
     /// The number of appended fragments at which the planner has to look again.
     plan_at: Cell<u64>,

@@ -49,7 +49,7 @@ impl CommittedOffset {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
     HasMembers,
-    /// Consumers that assign their partitions themselves have committed since the group was last packed.
+    /// The group has no members, but consumers with manual assignment have committed since it was last packed.
     Commits,
     Idle,
 }

@@ -90,7 +90,7 @@ pub struct QuietLogs {
     /// The number and the size of each topic's logs.
     topics: SortedMap<TopicId, (u64, u64)>,
     edges: SortedMap<FileId, Edge>,
-    /// The starts of the extents that aren't live, and of the live extents.
+    /// The start addresses of the extents: index 1 has the live extents, and index 0 the others.
     starts: [SortedSet<(Address, TopicPartition)>; 2],
     /// The end and the start of each extent.
     ends: SortedSet<((Address, Address), TopicPartition)>,
