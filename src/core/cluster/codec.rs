@@ -13,6 +13,7 @@ use omissions::Worded;
 use ringlog_base::{ClientTls, LeaderEpoch, NodeId, SortedMap, TopicPartition};
 use ringlog_conf::Secret;
 use ringlog_metrics::condition::DemotionReason;
+use ringlog_registry::{Edit, Proposal};
 use ringlog_wire::layout::{Absent, Codec, Decoded, Format};
 use ringlog_wire::{DecodeError, Reader, Str, Writer, enums, structs, values};
 
@@ -92,6 +93,7 @@ enums! {
         91 Author { subject, author, amount },
         92 DeclaredUsers { id, users },
         100 StorageRequests { id, requests },
+        101 Schemas(edit),
         60 Mirror(mirror),
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
@@ -146,6 +148,7 @@ enums! {
         92 DeclareUsers { broker, users },
         100 Erase { broker, request },
         101 GiveUp { broker, tokens },
+        102 Schemas(proposal),
         80 Mirror(command),
         81 Tier(command),
     }
@@ -319,6 +322,8 @@ values! {
             let known = MetadataVersion::INITIAL..=MetadataVersion::NEWEST;
             Some(MetadataVersion(r.i16()?)).filter(|it| known.contains(it)).ok_or(DecodeError::Version)
         };
+    Edit: |w, it| it.encode(w), |r| Edit::decode(r);
+    Proposal: |w, it| it.encode(w), |r| Proposal::decode(r);
     HistoryId: |w, it| w.uuid(&it.0), |r| r.uuid().map(HistoryId);
     LastRun: |w, it| w.i64(it.to_number()), |r| r.i64().map(LastRun::from_number);
     SortedMap<String, String>: |w, it| put_map(w, it), |r| get_map(r);

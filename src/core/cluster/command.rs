@@ -326,6 +326,9 @@ pub enum Command {
     AlterQuotas(QuotaChange),
     Mirror(MirrorCommand),
     Tier(crate::TierCommand),
+    /// Change the schema registry. A proposal without steps commits an empty entry, so its sender has all earlier changes when
+    /// it gets the outcome. `ClusterState::check_registry` must allow it.
+    Schemas(ringlog_registry::Proposal),
     /// Allocate a block of producer IDs.
     AllocateProducerIds {
         /// Number of IDs.
@@ -373,6 +376,12 @@ impl Command {
         commands
     }
 
+    /// Whether the command needs a committed entry even if it has no records. That proves that its controller wasn't replaced.
+    #[must_use]
+    pub fn needs_entry(&self) -> bool {
+        matches!(self, Command::Schemas(_))
+    }
+
     /// Whether the command changes the members of the quorum.
     #[must_use]
     pub fn changes_voters(&self) -> bool {
@@ -389,7 +398,7 @@ impl Command {
     /// change must never fail because of their size, while a client's request may. The commands that remove
     /// delegation tokens are exempt too, because one of them may have to remove all tokens. Mirror commands are exempt
     /// because their size depends on the source cluster, and those of the tier because brokers send them. An unclean
-    /// election has to cover all partitions of a lost disk.
+    /// election has to cover all partitions of a lost disk, and the deletion of a subject all its versions.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(
@@ -412,6 +421,7 @@ impl Command {
                 | Command::RemoveExpiredTokens { .. }
                 | Command::Mirror(_)
                 | Command::Tier(_)
+                | Command::Schemas(_)
         )
     }
 }

@@ -42,7 +42,7 @@ pub use command::{
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use cordon::{INTERNAL_KEYS, LOG_DIRS_KEY};
-pub use decide::{check_config_change, check_new_mirrored_topic, decide, find_mirror};
+pub use decide::{check_config_change, check_new_mirrored_topic, decide, find_mirror, registry_outcome};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use growth::InternalReplicas;

@@ -58,6 +58,8 @@ pub enum MetadataRecord {
     NodeConfigs { id: NodeId, configs: SortedMap<String, String> },
     /// Replaces `ClusterState::storage_requests` of a broker.
     StorageRequests { id: NodeId, requests: crate::StorageRequests },
+    /// Changes the schema registry. It needs `MetadataVersion::V0_5`.
+    Schemas(ringlog_registry::Edit),
     /// Replaces all settings of a consumer group.
     GroupConfigs {
         group: Str,
@@ -131,6 +133,7 @@ impl MetadataRecord {
             | MetadataRecord::BrokerConfigs { .. }
             | MetadataRecord::NodeConfigs { .. }
             | MetadataRecord::StorageRequests { .. }
+            | MetadataRecord::Schemas(_)
             | MetadataRecord::GroupConfigs { .. }
             | MetadataRecord::UserCredential { .. }
             | MetadataRecord::RemoveUserCredential { .. }

@@ -13,6 +13,7 @@ mod offline;
 mod quotas;
 mod reassign;
 mod reversal;
+mod schemas;
 mod shares;
 mod stamps;
 mod succession;
@@ -24,6 +25,7 @@ mod versions;
 
 pub(super) use election::imbalanced;
 pub use mirrors::{check_new_mirrored_topic, find_mirror};
+pub use schemas::registry_outcome;
 
 use super::change::{Election, MIN_ISR, StateOverrides};
 use super::command::{Command, CommandError, CommandOutcome};
@@ -133,6 +135,7 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::AlterQuotas(change) => quotas::alter(state, change),
         Command::Mirror(command) => mirrors::decide(state, command),
         Command::Tier(command) => tier::decide(state, command),
+        Command::Schemas(proposal) => schemas::decide(state, &proposal),
         Command::AllocateProducerIds { count } => Ok(allocate_producer_ids(state, count)),
         Command::AddVoter { .. } | Command::RemoveVoter { .. } => {
             refuse(ErrorCode::InvalidRequest, "a change of the voters must be the only command of a request")

@@ -70,6 +70,7 @@ impl ClusterState {
             MetadataRecord::NodeConfigs { id, configs } => {
                 self.node_configs.insert(*id, configs.clone());
             }
+            MetadataRecord::Schemas(edit) => self.registry.apply(edit),
             MetadataRecord::StorageRequests { id, requests } => {
                 drop(self.storage_requests.insert(*id, requests.clone()))
             }

@@ -13,6 +13,7 @@ use crate::{Reversal, ReversedPartition, Tier};
 use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT};
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
 use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicId, TopicPartition};
+use ringlog_registry::Registry;
 use ringlog_security::Principal;
 use ringlog_security::acl::AclIndex;
 use ringlog_security::delegation::DelegationTokens;
@@ -62,6 +63,7 @@ pub struct ClusterState {
     frozen: SortedMap<TopicId, i64>,
     reversals: SortedMap<TopicId, Reversal>,
     tier: Tier,
+    registry: Registry,
     pub(super) next_producer_id: i64,
     pub(super) voters: Vec<VoterEntry>,
     pub(super) applied: u64,
@@ -208,6 +210,12 @@ impl ClusterState {
     #[must_use]
     pub fn tier(&self) -> &Tier {
         &self.tier
+    }
+
+    /// The schema registry. A clone is cheap, and doesn't keep this copy of the metadata in use.
+    #[must_use]
+    pub fn registry(&self) -> &Registry {
+        &self.registry
     }
 
     /// All mirrors, sorted by name.

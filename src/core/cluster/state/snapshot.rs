@@ -77,6 +77,7 @@ impl ClusterState {
             records.push(MetadataRecord::Reversal { topic, entry: entry.clone() });
         }
         records.extend(self.tier.records());
+        records.extend(self.registry.edits().map(MetadataRecord::Schemas));
         records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         records
     }

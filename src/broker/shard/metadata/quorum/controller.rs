@@ -61,6 +61,7 @@ pub(super) struct Controller {
 /// Commands that were executed, but aren't committed yet.
 struct Executed {
     records: Vec<MetadataRecord>,
+    needs_entry: bool,
     decisions: Vec<Decision>,
     earlier: EarlierState,
     /// The proposals that were left out, because they wait for a handover.
@@ -193,10 +194,12 @@ impl MetadataQuorum {
         let facts =
             asked.then(|| self.state.borrow().quorum_facts(self.node.id(), self.node.world().wall_ms()));
         let decided = self.state.borrow_mut().decide_waiting(self.node.world().mono(), facts.as_ref());
-        let Some(Executed { records, decisions, earlier, delayed, late }) = decided else { return false };
+        let Some(Executed { records, needs_entry, decisions, earlier, delayed, late }) = decided else {
+            return false;
+        };
         delayed.into_iter().for_each(|it| self.delay(it));
         late.into_iter().for_each(|leader| self.report_late(leader));
-        if records.is_empty() {
+        if records.is_empty() && !needs_entry {
             self.answer_committed(decisions);
             return true;
         }
@@ -440,6 +443,7 @@ impl State {
         }
         let (mut all, mut decisions) = (Vec::new(), Vec::new());
         let mut earlier = EarlierState::default();
+        let mut needs_entry = false;
         let (mut delayed, mut late) = (Vec::<Delayed>::new(), Vec::new());
         for mut proposal in std::mem::take(&mut self.controller.proposals) {
             let waiting =
@@ -476,6 +480,7 @@ impl State {
                 {
                     self.controller.note_ended(new.id);
                 }
+                needs_entry |= command.needs_entry();
                 let unbounded = command.is_unbounded();
                 let (records, outcome) = decide(&self.cluster, command);
                 if !unbounded && records.len() > room {
@@ -492,7 +497,7 @@ impl State {
             }
             decisions.push((from, outcomes));
         }
-        Some(Executed { records: all, decisions, earlier, delayed, late })
+        Some(Executed { records: all, needs_entry, decisions, earlier, delayed, late })
     }
 
     /// Returns a log message if the active controller has changed.

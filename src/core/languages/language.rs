@@ -1,0 +1,67 @@
+//! What the three languages have in common.
+
+use ringlog_registry::SchemaType;
+use serde::{Deserialize, Serialize};
+
+/// A schema with all that it refers to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    pub schema_type: SchemaType,
+    /// Names and texts. Each text follows those that it refers to, so the schema itself is the last. It has no name.
+    pub files: Vec<(String, String)>,
+}
+
+/// The ways to print a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Form {
+    /// What the registry keeps. Its hash is the GUID, so it must equal Confluent's text byte for byte.
+    Stored,
+    /// The same with `normalize=true`.
+    Normalized,
+    /// A text that is equal for two schemas if a lookup of one finds the other. Its hash is stored, so it must never change.
+    Likeness,
+    /// `format=resolved`: Avro with its references inlined. For other languages it is `Stored`.
+    Resolved,
+    /// `format=serialized`: Protobuf's descriptor in base64. For other languages it is `Stored`.
+    Serialized,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Severity {
+    Incompatible,
+    /// Incompatible unless `compatibilityPolicy` is `LENIENT`.
+    IncompatibleIfStrict,
+    /// Confluent's registry accepts the change, although it breaks or falsifies records.
+    Warning,
+}
+
+/// A reason why the reader's schema may fail on what the writer's schema allows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    pub severity: Severity,
+    /// Confluent's name for the rule, if it has one.
+    pub rule: String,
+    /// The field by its names, such as `Order.items.price`.
+    pub field: String,
+    /// The field's type in each schema, in a few words; `None` if that schema lacks the field.
+    pub reader_type: Option<String>,
+    pub writer_type: Option<String>,
+    /// A sentence about what would break.
+    pub cause: String,
+    /// Sentences with the change of the new schema that would pass: if it is the reader's, and if it is the writer's.
+    pub reader_remedy: String,
+    pub writer_remedy: String,
+}
+
+pub trait Language: Sized {
+    /// Parses a schema. Only a new one must keep the rules that stored or imported schemas may break.
+    ///
+    /// # Errors
+    /// A sentence that names the place and the cause.
+    fn parse(source: &Source, is_new: bool) -> Result<Self, String>;
+
+    fn print(&self, form: Form) -> String;
+
+    /// For the level BACKWARD the reader's schema is the new one, and for FORWARD the old one.
+    fn compare(reader: &Self, writer: &Self) -> Vec<Finding>;
+}
