@@ -2,7 +2,8 @@
 //! removed.
 
 use crate::*;
-use ringlog_wire::layout::{Decoded, Format};
+use bytes::Bytes;
+use ringlog_wire::layout::{Codec, Decoded, Format};
 use ringlog_wire::{DecodeError, Reader, Writer, enums, structs, values};
 use std::sync::Arc;
 
@@ -28,6 +29,19 @@ impl Edit {
     pub fn decode(r: &mut Reader) -> Decoded<Self> {
         Stored::get(r)
     }
+}
+
+#[must_use]
+pub fn encode_edits(edits: &[Edit]) -> Bytes {
+    let mut w = Writer::new();
+    w.list(edits, Stored::put);
+    w.into_pieces().concat().into()
+}
+
+/// # Errors
+/// The bytes are malformed, or have a code that this build doesn't know.
+pub fn decode_edits(bytes: Bytes) -> Decoded<Vec<Edit>> {
+    Stored::get(&mut Reader::new(bytes))
 }
 
 impl Proposal {
@@ -85,7 +99,7 @@ values! {
     Name: |w, it| put_text(w, it), |r| get_text(r);
     String as Long: |w, it| put_text(w, it), |r| get_text(r);
     usize as Size: |w, it| w.i64(i64::try_from(*it).unwrap_or(i64::MAX)), |r| usize::try_from(r.i64()?).map_err(|_| DecodeError::Value);
-    Arc<Schema>: |w, it| Stored::put(w, &**it), |r| Stored::get::<Schema>(r).map(Arc::new);
+    Arc<Schema>: |w, it| Stored::put(w, &**it), |r| Stored::get(r).map(Arc::<Schema>::new);
 }
 
 fn put_text(w: &mut Writer, text: &str) {

@@ -51,6 +51,18 @@ pub enum Step {
     RaiseIdFloor(i32),
 }
 
+impl Step {
+    /// About the size of the step's encoding.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        64 + match self {
+            Step::Add { subject, schema, .. } => subject.len() + schema.text_bytes(),
+            Step::SetConfig { config, .. } => config.as_deref().map_or(0, str::len),
+            _ => 0,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// A fingerprint differs. The proposer must read again.
@@ -135,12 +147,14 @@ impl Draft {
         Ok(())
     }
 
-    fn id_for(&self, context: &str, schema: &Schema) -> Result<i32, String> {
-        match self.state.keys_of(schema.guid).filter(|key| &*key.context == context).last() {
-            Some(key) => Ok(key.id),
-            None => (self.state.highest_id(context).max(self.state.id_floor()).checked_add(1))
-                .ok_or_else(|| format!("The context {context} has given its last ID.")),
+    fn id_for(&mut self, context: &str, schema: &Schema) -> Result<i32, String> {
+        if let Some(key) = self.state.keys_of(schema.guid).filter(|key| &*key.context == context).last() {
+            return Ok(key.id);
         }
+        if self.state.next_id(context).is_none() {
+            self.edit(Edit::IdFloor(self.state.next_floor()));
+        }
+        self.state.next_id(context).ok_or_else(|| format!("The context {context} has given its last ID."))
     }
 
     fn bind(&mut self, key: SchemaKey, schema: Arc<Schema>) -> Result<(), String> {

@@ -5,14 +5,17 @@
 //! has read. The controller turns that into `Edit`s, which every node applies without parsing anything.
 
 mod codec;
+mod copy;
 mod decide;
 mod names;
+mod ranges;
 mod schema;
 mod state;
 #[cfg(test)]
 mod tests;
 
+pub use codec::{decode_edits, encode_edits};
 pub use decide::{Proposal, Refusal, Step};
-pub use names::{Name, SchemaKey, context_of, context_scope, qualify};
+pub use names::{Name, SchemaKey, context_of, context_scope, qualify, topic_of};
 pub use schema::{Guid, Reference, Schema, SchemaType};
 pub use state::{Edit, Mode, Registry, Version};

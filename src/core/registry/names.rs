@@ -47,3 +47,11 @@ pub fn qualify(context: &str, subject: &str) -> Name {
     let (context, name) = split(subject).unwrap_or((context, subject));
     (context_scope(context) + name).into()
 }
+
+/// The topic whose ACLs guard a subject, and with which a mirror copies it: `orders` for `orders-key` and `orders-value`, and
+/// else the subject's own name. The context doesn't count.
+#[must_use]
+pub fn topic_of(subject: &str) -> &str {
+    let name = split(subject).map_or(subject, |(_, name)| name);
+    name.strip_suffix("-value").or_else(|| name.strip_suffix("-key")).unwrap_or(name)
+}

@@ -4,6 +4,7 @@ use crate::names::{Name, SchemaKey, context_of, context_scope, qualify};
 use crate::schema::{Guid, Schema};
 use ringlog_base::digest::DigestKey;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A change copies one chunk of each map that it touches.
@@ -64,7 +65,7 @@ pub enum Edit {
         scope: Name,
         mode: Option<Mode>,
     },
-    /// New IDs lie above this one, in all contexts.
+    /// New IDs come from the range above this one, in all contexts (`ranges`).
     IdFloor(i32),
 }
 
@@ -82,7 +83,9 @@ pub struct Registry {
     configs: Map<Name, Name>,
     modes: Map<Name, Mode>,
     id_floor: i32,
-    /// For each subject with a version, the sum of its versions' fingerprints.
+    id_bound: i32,
+    digest: u64,
+    /// For each subject with a version, the exclusive or of its versions' fingerprints.
     subjects: Map<Name, u64>,
     by_guid: Set<(Guid, SchemaKey)>,
     /// The subjects and versions that have each ID.
@@ -112,17 +115,16 @@ impl Registry {
         from.take_while(move |(other, _)| *other == guid).map(|(_, key)| key)
     }
 
-    /// The highest ID that a context has given, or 0.
-    #[must_use]
-    pub fn highest_id(&self, context: &str) -> i32 {
+    /// The highest of these IDs that a context has, or had.
+    pub(crate) fn highest_id(&self, context: &str, ids: Range<i32>) -> Option<i32> {
         let key = |id| SchemaKey { context: context.into(), id };
-        self.ids.range(key(0)..=key(i32::MAX)).next_back().map_or(0, |(key, _)| key.id)
+        self.ids.range(key(ids.start)..key(ids.end)).next_back().map(|(key, _)| key.id)
     }
 
-    /// The highest ID of all contexts, or the floor if that is higher.
+    /// The highest ID that any context has or had, or 0.
     #[must_use]
     pub fn id_bound(&self) -> i32 {
-        self.ids.into_iter().map(|(key, _)| key.id).fold(self.id_floor, i32::max)
+        self.id_bound
     }
 
     #[must_use]
@@ -194,11 +196,17 @@ impl Registry {
     /// Changes whenever the subject's versions do, or the settings or the mode of the subject or of its context.
     #[must_use]
     pub fn fingerprint(&self, subject: &str) -> u64 {
-        let of_scope = |scope: &str| (self.configs.get(scope), self.mode(scope).map(|mode| mode as u8));
-        let context = context_scope(context_of(subject));
-        fingerprint(
-            format!("{:?}", (self.subjects.get(subject), of_scope(subject), of_scope(&context))).as_bytes(),
-        )
+        let (versions, context) =
+            (self.subjects.get(subject).unwrap_or(&0), context_scope(context_of(subject)));
+        let modes = [subject, &context].map(|scope| self.mode(scope).map_or(u8::MAX, |mode| mode as u8));
+        let [own, inherited] = [subject, &context].map(|scope| self.config(scope).unwrap_or("").as_bytes());
+        fingerprint(&[&versions.to_be_bytes(), &modes, own, inherited])
+    }
+
+    /// Changes whenever a version or a setting does.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        self.digest
     }
 
     /// An estimate of what the registry costs each node.
@@ -236,10 +244,15 @@ impl Registry {
             }
             Edit::RemoveVersion { subject, number } => self.remove_version(subject, *number),
             Edit::Config { scope, config } => {
-                let bytes = |config: &Name| entry_bytes(scope.len() + config.len());
-                self.memory_bytes += config.as_ref().map_or(0, bytes);
-                self.memory_bytes -=
-                    replace(&mut self.configs, scope, config.clone()).as_ref().map_or(0, bytes);
+                let digest = |config: &Name| fingerprint(&[scope.as_bytes(), config.as_bytes()]);
+                if let Some(new) = config {
+                    self.memory_bytes += entry_bytes(scope.len() + new.len());
+                    self.digest ^= digest(new);
+                }
+                if let Some(old) = replace(&mut self.configs, scope, config.clone()) {
+                    self.memory_bytes -= entry_bytes(scope.len() + old.len());
+                    self.digest ^= digest(&old);
+                }
             }
             Edit::Mode { scope, mode } => {
                 let bytes = |_| entry_bytes(scope.len());
@@ -255,6 +268,7 @@ impl Registry {
             let references = schema.references.iter();
             references.map(|it| (qualify(&key.context, &it.subject), it.version, key.clone())).collect()
         };
+        self.id_bound = self.id_bound.max(key.id);
         self.memory_bytes += meaning.memory_bytes(key);
         if let Some(old) = self.ids.insert_cow(key.clone(), meaning.clone()) {
             self.memory_bytes -= old.memory_bytes(key);
@@ -276,7 +290,9 @@ impl Registry {
         self.memory_bytes += entry_bytes(subject.len());
         self.holders.insert_cow((self.shared_key(&subject, version.id), subject.clone(), version.number));
         self.versions.insert_cow((subject.clone(), version.number), version);
-        self.subjects.insert_cow(subject, sum.wrapping_add(version.fingerprint()));
+        let fingerprint = version.fingerprint(&subject);
+        self.digest ^= fingerprint;
+        self.subjects.insert_cow(subject, sum ^ fingerprint);
     }
 
     fn remove_version(&mut self, subject: &Name, number: i32) {
@@ -284,7 +300,9 @@ impl Registry {
         self.versions.remove_cow(&(subject.clone(), number));
         self.memory_bytes -= entry_bytes(subject.len());
         self.holders.remove_cow(&(SchemaKey::of(subject, version.id), subject.clone(), number));
-        let sum = self.subjects.get(subject).map(|sum| sum.wrapping_sub(version.fingerprint()));
+        let fingerprint = version.fingerprint(subject);
+        self.digest ^= fingerprint;
+        let sum = self.subjects.get(subject).map(|sum| sum ^ fingerprint);
         let has_versions = self.versions(subject).next().is_some();
         replace(&mut self.subjects, subject, if has_versions { sum } else { None });
     }
@@ -296,9 +314,9 @@ impl Registry {
 }
 
 impl Version {
-    fn fingerprint(self) -> u64 {
+    fn fingerprint(self, subject: &str) -> u64 {
         let words = [self.number, self.id, i32::from(self.is_deleted)].map(i32::to_be_bytes);
-        fingerprint(words.as_flattened())
+        fingerprint(&[words.as_flattened(), subject.as_bytes()])
     }
 }
 
@@ -314,8 +332,13 @@ impl Meaning {
 }
 
 /// Every node must compute the same value, so the key is public. Whoever could forge one may change the subject anyway.
-fn fingerprint(bytes: &[u8]) -> u64 {
-    DigestKey::new([0, 0]).of(bytes) as u64
+fn fingerprint(parts: &[&[u8]]) -> u64 {
+    let mut digest = DigestKey::new([0, 0]).begin();
+    for part in parts {
+        digest.update(&(part.len() as u64).to_be_bytes());
+        digest.update(part);
+    }
+    digest.end() as u64
 }
 
 fn entry_bytes(text_bytes: usize) -> usize {

@@ -166,3 +166,40 @@ fn no_history_changes_an_id_and_every_state_survives_a_snapshot() {
         assert!(given.len() > 5);
     });
 }
+
+#[test]
+fn a_standby_gives_no_id_of_its_source_whatever_it_copies() {
+    let (mut source, mut standby) = (Registry::default(), Registry::default());
+    commit(&mut source, vec![add("a", 1, Some(1_500_000), schema(1))]).unwrap();
+    let floor = standby.floor_beside(source.id_range(), 8).unwrap();
+    commit(&mut standby, vec![Step::RaiseIdFloor(floor), add("b", 1, None, schema(2))]).unwrap();
+    assert_eq!(standby.version("b", 1).unwrap().id, 3_000_001);
+    assert_eq!(standby.floor_beside(source.id_range(), 8), None);
+    // The source mirrors the standby too.
+    let floor = source.floor_beside(standby.id_range(), 1).unwrap();
+    commit(&mut source, vec![Step::RaiseIdFloor(floor), add("c", 1, None, schema(3))]).unwrap();
+    commit(&mut standby, vec![add("c", 1, Some(5_000_001), schema(3)), add("d", 1, None, schema(4))])
+        .unwrap();
+    assert_eq!(
+        [source.version("c", 1), standby.version("d", 1)].map(|it| it.unwrap().id),
+        [5_000_001, 3_000_002]
+    );
+    assert_eq!(standby.floor_beside(source.id_range(), 8), None);
+    commit(&mut standby, vec![add("e", 1, Some(4_000_000), schema(5)), add("f", 1, None, schema(6))])
+        .unwrap();
+    assert_eq!(standby.version("f", 1).unwrap().id, 6_000_001, "its range is used up");
+}
+
+#[test]
+fn a_backup_is_completed_without_bringing_back_what_it_has_deleted() {
+    let (mut saved, mut later) = (Registry::default(), Registry::default());
+    let first =
+        vec![add("a", 1, None, schema(1)), add("a", 2, None, schema(2)), add("b", 1, None, schema(3))];
+    commit(&mut later, first.clone()).unwrap();
+    commit(&mut saved, [first, vec![soft_delete("a", 1), remove("b", 1)]].concat()).unwrap();
+    commit(&mut later, vec![remove("a", 2), add("a", 2, None, schema(4))]).unwrap();
+    saved.complete(&later);
+    let versions = saved.versions("a").map(|it| (it.number, it.id, it.is_deleted));
+    assert_eq!(Vec::from_iter(versions), [(1, 1, true), (2, 4, false), (3, 2, true)]);
+    assert_eq!(saved.versions("b").count(), 0);
+}
