@@ -21,6 +21,7 @@ pub struct Place {
     pub snapshots: SortedSet<u64>,
     /// The epochs of `names::kept`.
     pub kept: SortedSet<u64>,
+    pub schemas: SortedSet<names::SchemasObject>,
     /// The generations that have the record of their takeover.
     pub takeovers: SortedSet<u16>,
     /// The times at which sweeps have erased all deleted records.
@@ -44,6 +45,7 @@ impl Place {
             place.claims.extend(page.iter().filter_map(|(name, _)| names::parse_claim(name)));
             place.snapshots.extend(page.iter().filter_map(|(name, _)| names::parse_snapshot(name)));
             place.kept.extend(page.iter().filter_map(|(name, _)| names::parse_kept(name)));
+            place.schemas.extend(page.iter().filter_map(|(name, _)| names::parse_schemas(name)));
             place.takeovers.extend(page.iter().filter_map(|(name, _)| names::parse_takeover(name)));
             place.erasures.extend(page.iter().filter_map(|(name, _)| names::parse_erasure(name)));
         }
@@ -183,7 +185,7 @@ impl Place {
 }
 
 /// Reads an object that has its own checksum.
-async fn read_sealed<T>(
+pub(crate) async fn read_sealed<T>(
     store: &dyn ObjectStore,
     name: String,
     decode: fn(&Bytes) -> Result<T, DecodeError>,

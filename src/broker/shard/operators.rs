@@ -15,6 +15,7 @@ use ringlog_peer::query::{
     Answer, ApiUse, BusyTopic, ClientUse, EncodedAnswer, OperatorProof, OperatorRefusal, PartitionUse, Query,
     TopicUse,
 };
+use ringlog_registry::{Proposal, Refusal, Registry};
 use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
 use ringlog_security::sasl::{ScramCredential, ScramMechanism};
@@ -97,6 +98,19 @@ impl Shard {
     pub async fn command(&self, command: Command) -> CommandOutcome {
         let outcome = self.0.node.command(vec![command]).await.pop();
         outcome.expect("each command has an outcome")
+    }
+
+    /// See `NodeContext::propose_schemas`.
+    ///
+    /// # Errors
+    /// The proposal was refused, or its outcome is unknown.
+    pub async fn propose_schemas(&self, proposal: Proposal) -> Result<(), Refusal> {
+        self.0.node.propose_schemas(proposal).await
+    }
+
+    #[must_use]
+    pub fn registry(&self) -> Registry {
+        self.0.node.view().read().registry().clone()
     }
 
     /// Like `command`, with a line in the audit log if the command succeeds. `author` names a part of the broker.

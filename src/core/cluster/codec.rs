@@ -224,6 +224,7 @@ enums! {
         2 DeleteRecords { partition, leader_epoch, before },
         3 BeginRestore { claim, brokers },
         4 RestoreTopic { topic, heads },
+        5 RestoreSchemas(edits),
     }
 }
 

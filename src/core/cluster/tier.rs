@@ -191,6 +191,8 @@ pub enum TierCommand {
         topic: Topic,
         heads: Vec<Option<TierHead>>,
     },
+    /// Take a part of that snapshot's schema registry.
+    RestoreSchemas(Vec<ringlog_registry::Edit>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

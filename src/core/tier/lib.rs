@@ -36,6 +36,7 @@ mod restorable;
 pub mod restore;
 mod retention;
 pub mod schedule;
+pub mod schemas;
 mod snapshot;
 mod takeover;
 pub mod upload;

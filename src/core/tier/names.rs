@@ -34,6 +34,27 @@ pub fn parse_kept(name: &str) -> Option<u64> {
     nth_last_number(name, 0).filter(|epoch| kept(*epoch) == name)
 }
 
+/// Versions of schemas that the snapshots up to `epoch` may lack. Sorted, these objects are in the order of their changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SchemasObject {
+    pub epoch: u64,
+    /// `ClusterState::applied` of the writer.
+    pub applied: u64,
+    pub random: u64,
+}
+
+#[must_use]
+pub fn schemas(SchemasObject { epoch, applied, random }: SchemasObject) -> String {
+    format!("{CLUSTER}/schemas-{epoch:016x}-{applied:016x}-{random:016x}")
+}
+
+#[must_use]
+pub fn parse_schemas(name: &str) -> Option<SchemasObject> {
+    let [random, applied, epoch] = [0, 1, 2].map(|nth| nth_last_number(name, nth));
+    Some(SchemasObject { epoch: epoch?, applied: applied?, random: random? })
+        .filter(|it| schemas(*it) == name)
+}
+
 #[must_use]
 pub fn takeover(generation: u16) -> String {
     format!("{CLUSTER}/takeover-{generation:04x}")

@@ -7,6 +7,7 @@
 
 mod groups;
 mod plan;
+mod schemas;
 
 pub use plan::Plan;
 pub use ringlog_group::Adjustment;

@@ -71,6 +71,7 @@ impl Plan {
         let positions_ms = results_ms(store, &place, &saved).await?;
         let adjusted_groups =
             adjust_groups(store, &saved.snapshot, &mut partitions, positions_ms, &options).await?;
+        super::schemas::complete(store, &place, &mut saved).await?;
         let (pinned, expiring) = keep_retention(&mut saved.snapshot, &partitions, &options);
         let generation =
             objects.last_key_value().map_or(0, |(id, _)| generation_of(id.epoch)).max(generation);

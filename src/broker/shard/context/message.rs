@@ -400,6 +400,8 @@ pub enum ToTiering {
     /// To the first shard: store blobs in one object with those of other shards. The answer is the object, and the position of
     /// the first blob.
     Pack { from: Origin, lifetime: Lifetime, blobs: Vec<Bytes> },
+    /// To the first shard: save these versions of subjects. It answers when that is done, has failed or takes long.
+    SaveSchemas { from: Origin, versions: Vec<(ringlog_registry::Name, i32)> },
     /// All replicas have applied this shard's metadata. If only the tier has changed, `heads` has the partitions with new heads.
     MetadataApplied { heads: Option<Vec<TopicPartition>> },
 }

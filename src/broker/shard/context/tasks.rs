@@ -3,7 +3,7 @@
 use super::FIRST_SHARD;
 use super::drop_here::DropHere;
 use super::message::{
-    FromAnswer, PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers,
+    FromAnswer, PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers, ToTiering,
 };
 use super::node::NodeContext;
 use super::operation::TASK_SETS_FROM;
@@ -11,9 +11,10 @@ use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::memory::{PoolKind, WorkMemory};
 use ringlog_base::notify::OneShot;
 use ringlog_base::{Call, NodeId, Origin, ShardId, SortedMap};
-use ringlog_cluster::{Command, CommandError, CommandOutcome, TierCommand};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, TierCommand, registry_outcome};
 use ringlog_io::resize_work_memory;
 use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_registry::{Proposal, Refusal, Step};
 use ringlog_share::call::{ShareReply, ShareRequest};
 use std::cell::{Cell, RefCell};
 
@@ -90,6 +91,30 @@ impl NodeContext {
             Some(CommandOutcome::Refused(refusal)) => Err(refusal),
             _ => Ok(()),
         }
+    }
+
+    /// Changes the schema registry. If the cluster has a backup, its new versions are there too when this returns.
+    ///
+    /// # Errors
+    /// The proposal was refused, or its outcome is unknown.
+    pub async fn propose_schemas(&self, proposal: Proposal) -> Result<(), Refusal> {
+        self.view().read().check_registry().map_err(Refusal::Unavailable)?;
+        let added = proposal.steps.iter().filter_map(|step| match step {
+            Step::Add { subject, number, .. } => Some((subject.clone(), *number)),
+            _ => None,
+        });
+        let versions = Vec::from_iter(added);
+        let proposal = Proposal { memory_bytes_max: self.schemas_memory_bytes_max(), ..proposal };
+        self.command(vec![Command::Schemas(proposal)]).await.into_iter().try_for_each(registry_outcome)?;
+        if !versions.is_empty() && self.view().read().tier().status().is_owner {
+            self.ask::<(), _>(FIRST_SHARD, |from| ToTiering::SaveSchemas { from, versions }).await;
+        }
+        Ok(())
+    }
+
+    /// The most memory that the schema registry may take on each node.
+    pub fn schemas_memory_bytes_max(&self) -> usize {
+        256 << 20
     }
 
     pub fn work_memory(&self) -> WorkMemory {

@@ -15,7 +15,7 @@ impl ClusterState {
             return Ok(());
         }
         Err(format!(
-            "The schema registry needs metadata.version {}. Upgrade all nodes, and run `ringlog cluster upgrade`.",
+            "The schema registry needs metadata.version {}. Upgrade all nodes, and run `ringlog cluster version --raise`.",
             MetadataVersion::V0_5
         ))
     }
@@ -23,6 +23,12 @@ impl ClusterState {
 
 pub(super) fn decide(state: &ClusterState, proposal: &Proposal) -> Decided {
     state.check_registry().or_else(|why| refuse(ErrorCode::UnsupportedVersion, why))?;
+    if state.tier().status().restore_brokers > 0 {
+        return refuse(
+            ErrorCode::NotController,
+            "The cluster is being restored, and may still lack schemas.",
+        );
+    }
     match state.registry().decide(proposal) {
         Ok(edits) => Ok((edits.into_iter().map(MetadataRecord::Schemas).collect(), CommandOutcome::Done)),
         Err(Refusal::Stale) => refuse(ErrorCode::InvalidUpdateVersion, "The subject has changed meanwhile."),

@@ -45,6 +45,11 @@ pub(super) fn decide(state: &ClusterState, command: TierCommand) -> Decided {
         }
         TierCommand::BeginRestore { claim, brokers } => begin_restore(state, claim, brokers)?,
         TierCommand::RestoreTopic { topic, heads } => restore_topic(state, topic, heads)?,
+        TierCommand::RestoreSchemas(_) if status.restore_brokers == 0 => Vec::new(),
+        TierCommand::RestoreSchemas(edits) => {
+            state.check_registry().or_else(|why| refuse(ErrorCode::UnsupportedVersion, why))?;
+            edits.into_iter().map(MetadataRecord::Schemas).collect()
+        }
     };
     Ok((records, CommandOutcome::Done))
 }
@@ -79,6 +84,12 @@ fn begin_restore(
         return refuse(
             ErrorCode::TopicAlreadyExists,
             format!("only a new cluster can be restored, and this one has the topic {}", topic.name),
+        );
+    }
+    if !state.registry().is_empty() {
+        return refuse(
+            ErrorCode::InvalidRequest,
+            "only a new cluster can be restored, and this one has schemas",
         );
     }
     let epoch = claim.first_epoch();

@@ -14,9 +14,11 @@ use ringlog_cluster::{
     Claim, Command, ConfigEdit, ConfigTarget, CredentialChange, MetadataRecord, TierCommand,
     is_internal_topic,
 };
+use ringlog_registry::Edit;
 
 /// A proposal ends with the command that brings it to this many partitions, users or ACLs.
 const ENTRIES_PER_PROPOSAL: usize = 500;
+const SCHEMA_BYTES_PER_ENTRY: usize = 2048;
 
 const NO_RESTORE: &str = "the place has no record of a restore that could be undone";
 
@@ -80,7 +82,7 @@ impl Undo {
     }
 }
 
-/// The proposals that give a new cluster the state of a snapshot. ACLs come before the topics that they protect. The groups
+/// The proposals that give a new cluster the state of a snapshot. ACLs and schemas come before their topics. The groups
 /// come last, because a coordinator drops the offsets of topics that don't exist. `is_configured` tells whether
 /// the new brokers have a setting with a value.
 pub fn proposals(
@@ -111,6 +113,7 @@ pub fn proposals(
             }
             MetadataRecord::ClientQuotas(change) => Command::AlterQuotas(change),
             MetadataRecord::Acl { acl } => Command::CreateAcls { acls: vec![acl] },
+            MetadataRecord::Schemas(edit) => Command::Tier(TierCommand::RestoreSchemas(vec![edit])),
             _ => return None,
         })
     };
@@ -124,6 +127,10 @@ pub fn proposals(
     }
     weighted_chunks(commands, ENTRIES_PER_PROPOSAL, |it| match it {
         Command::Tier(TierCommand::RestoreTopic { heads, .. }) => heads.len(),
+        Command::Tier(TierCommand::RestoreSchemas(edits)) => match &edits[..] {
+            [Edit::Schema { schema, .. }] => 1 + schema.text_bytes() / SCHEMA_BYTES_PER_ENTRY,
+            _ => 1,
+        },
         _ => 1,
     })
 }

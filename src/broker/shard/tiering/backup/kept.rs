@@ -9,14 +9,15 @@ use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::names;
 use std::time::Duration;
 
-/// A snapshot is kept after this many intervals, or after one if topics, settings or permissions have changed.
+/// A snapshot is kept after this many intervals, or after one if topics, schemas, settings or permissions have changed.
 const PAUSE_INTERVALS: u32 = 10;
 /// These span a day with the default interval.
 const KEPT_MAX: usize = 144;
 
-/// What labels can't tell a restore: the records of topics, settings and permissions, and the number of partitions.
+/// What labels can't tell a restore: the records of topics, settings and permissions, the number of partitions, and the
+/// digest of the schemas.
 #[derive(PartialEq)]
-pub(super) struct Definitions(Vec<MetadataRecord>, usize);
+pub(super) struct Definitions(Vec<MetadataRecord>, usize, u64);
 
 impl Definitions {
     fn of(state: &ClusterState) -> Self {
@@ -37,7 +38,7 @@ impl Definitions {
             )
         });
         records.shrink_to_fit();
-        Definitions(records, state.topics().map(|it| it.partitions.len()).sum())
+        Definitions(records, state.topics().map(|it| it.partitions.len()).sum(), state.registry().digest())
     }
 }
 

@@ -6,6 +6,7 @@
 //! | `snapshots` | claims the place, saves the metadata there, and has dead objects deleted; one broker does that for the cluster |
 //! | `duty` | which broker that is |
 //! | `restore` | gives a new cluster the topics and users of a snapshot, on the same broker |
+//! | `schemas` | saves new schemas before the next snapshot, on the broker that registers them |
 //! | `kept` | the snapshots that stay for long |
 //! | `sweeps` | when dead objects are deleted |
 //! | `packer` | puts the small uploads of all shards into common objects |
@@ -14,6 +15,7 @@ mod duty;
 mod kept;
 mod packer;
 mod restore;
+mod schemas;
 mod snapshots;
 mod sweeps;
 
@@ -53,6 +55,13 @@ impl Backup {
                 self.node.world().spawn(async move {
                     let reply = duty::serve(&node, hands_over).await;
                     node.with_outbox(|out| out.answer(from, reply));
+                });
+            }
+            ToTiering::SaveSchemas { from, versions } => {
+                let node = self.node.clone();
+                self.node.world().spawn(async move {
+                    schemas::save(node.clone(), versions).await;
+                    node.with_outbox(|out| out.answer(from, ()));
                 });
             }
             ToTiering::MetadataApplied { .. } if self.node.is_first() => self.follow_metadata(),

@@ -175,8 +175,13 @@ impl Snapshots {
             .range(claim.map_or(0, Claim::first_epoch)..begun.epoch)
             .rev()
             .skip(SPARE_SNAPSHOTS);
+        // Each snapshot that stays has the schemas of the epochs up to the newest one that goes.
+        let covered = old.clone().next().map_or(0..0, |last| claim.map_or(0, Claim::first_epoch)..last + 1);
+        let schemas =
+            place.schemas.iter().filter(|it| covered.contains(&it.epoch)).map(|it| names::schemas(*it));
         // The sweep deletes what is left, and reports a failure. But a broker without the permission shouldn't wait for that.
-        if let Err(error) = node.objects().delete(old.map(|epoch| names::snapshot(*epoch)).collect()).await
+        if let Err(error) =
+            node.objects().delete(old.map(|epoch| names::snapshot(*epoch)).chain(schemas).collect()).await
             && error.kind == ObjectErrorKind::Denied
         {
             node.note_store_work(StoreWork::Sweep, Some(error.into()));
