@@ -233,8 +233,15 @@ fn every_client_and_every_served_api_was_recorded() {
     assert_eq!(clients, CLIENTS);
     // Only the `ringlog` command sends Ringlog's own APIs, and `tests/e2e` covers them.
     for api in API_TABLE.iter().filter(|api| {
-        !["AlterMirror", "AlterStorage", "DescribeMirrors", "DescribeTopicStorage", "ReadAuditLog"]
-            .contains(&api.name)
+        ![
+            "AlterMirror",
+            "AlterStorage",
+            "DescribeMirrors",
+            "DescribeTopicStorage",
+            "FetchSchemas",
+            "ReadAuditLog",
+        ]
+        .contains(&api.name)
     }) {
         assert!(frames.iter().any(|frame| frame.key == api.key), "no client sent {}", api.name);
     }

@@ -431,6 +431,11 @@ def _(state):
     yield "unknown tokens", 0, {"GivesUp": True, "Ids": list(range(16_384))}
 
 
+@expensive("FetchSchemas")
+def _(state):
+    yield "first page", 0, {"Subject": None, "From": 0, "Digest": 1}
+
+
 @expensive("DescribeCluster")
 def _(state):
     yield "operations", 2, {"IncludeClusterAuthorizedOperations": True, "IncludeFencedBrokers": True}

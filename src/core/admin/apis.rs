@@ -103,6 +103,7 @@ pub mod api {
     pub const DESCRIBE_TOPIC_STORAGE: SupportedApi = supported(21_002, "DescribeTopicStorage", 0, 0);
     pub const READ_AUDIT_LOG: SupportedApi = supported(21_003, "ReadAuditLog", 0, 0);
     pub const ALTER_STORAGE: SupportedApi = supported(21_004, "AlterStorage", 0, 0);
+    pub const FETCH_SCHEMAS: SupportedApi = supported(21_005, "FetchSchemas", 0, 0);
 }
 
 impl SupportedApi {

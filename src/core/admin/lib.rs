@@ -43,6 +43,7 @@ pub mod quotas;
 pub mod retention;
 pub mod retry;
 pub mod routing;
+pub mod schemas;
 pub mod settings;
 pub mod shares;
 pub mod streams;

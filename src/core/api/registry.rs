@@ -102,6 +102,7 @@ pub const API_TABLE: &[Api] = &[
     super::admin::k21002_describe_topic_storage::API,
     super::admin::k21003_read_audit_log::API,
     super::admin::k21004_alter_storage::API,
+    super::admin::k21005_fetch_schemas::API,
 ];
 
 /// How readily the large requests of an API are decoded while a shard's memory for decoded requests is used up.

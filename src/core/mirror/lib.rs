@@ -32,6 +32,7 @@ pub mod omissions;
 pub mod promotion;
 pub mod request;
 pub mod reversal;
+pub mod schemas;
 mod selection;
 mod session;
 pub mod shares;

@@ -32,6 +32,7 @@ mod log_starts;
 mod plan;
 mod promoter;
 mod reversal;
+mod schemas;
 mod share_groups;
 mod source;
 mod standby;

@@ -134,6 +134,7 @@ impl Promoter {
         }
         let names: Vec<String> = seen.view.topics.keys().map(ToString::to_string).collect();
         supervisor.follow_topics(&mut self.source, &self.selection, Among::Named(&names), findings).await?;
+        super::schemas::follow(&supervisor, &mut self.source, &self.selection, findings).await;
         supervisor.follow_acls(&mut self.source, &self.selection, findings).await;
         let ends = CopiedEnds::new(&node.view().read(), &topics, &seen.view, &seen.reports);
         supervisor.copy_groups(&mut self.source, &self.selection, (&ends, Round::Rehearsal), findings).await;

@@ -1,4 +1,4 @@
-//! The supervisor of a mirror follows the source's topics, settings, ACLs and groups. It runs on the active broker with
+//! The supervisor of a mirror follows the source's topics, schemas, settings, ACLs and groups. It runs on the active broker with
 //! the lowest ID, or on a broker that stands in. Two supervisors may work for a moment, so each change checks what it
 //! relies on. `ringlog_mirror::supervision` decides.
 
@@ -8,7 +8,7 @@ use super::hidden::HiddenTopics;
 use super::promoter::Promoter;
 use super::source::Source;
 use super::survey::Among;
-use super::{calls, log_starts, standby, survey};
+use super::{calls, log_starts, schemas, standby, survey};
 use ringlog_audit::{Author, of_acl};
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedSet, TopicId};
@@ -21,6 +21,7 @@ use ringlog_mirror::holdback::{Holdback, is_reversing};
 use ringlog_mirror::offsets::{self, CopiedEnds};
 use ringlog_mirror::omissions::{self, RoundEvidence};
 use ringlog_mirror::promotion::SourceEnds;
+use ringlog_mirror::schemas::Progress;
 use ringlog_mirror::supervision::{self, Supervision};
 use ringlog_mirror::{Finding, Findings, Problem, Selection, SourceView, promotion, topics};
 use ringlog_shard_context::LISTED_MAX;
@@ -47,6 +48,7 @@ pub(super) struct Supervisor {
     /// The mirror as it was when the tasks were started.
     mirror: Mirror,
     supervision: RefCell<Supervision>,
+    schemas: RefCell<Progress>,
     /// Notified when the metadata may have changed.
     changed: Notify,
     is_ended: Cell<bool>,
@@ -58,6 +60,7 @@ impl Supervisor {
             node: node.clone(),
             mirror: mirror.clone(),
             supervision: RefCell::new(Supervision::new(cluster, mirror)),
+            schemas: RefCell::default(),
             changed: Notify::default(),
             is_ended: Cell::new(false),
         });
@@ -67,6 +70,10 @@ impl Supervisor {
 
     pub(super) fn supervision(&self) -> RefMut<'_, Supervision> {
         self.supervision.borrow_mut()
+    }
+
+    pub(super) fn schemas(&self) -> RefMut<'_, Progress> {
+        self.schemas.borrow_mut()
     }
 
     pub(super) fn wake(&self) {
@@ -123,6 +130,7 @@ impl Supervisor {
             Err(text) => return self.supervision().fail(text),
         };
         world.spawn(Promoter::new(self.clone(), source.fork(), selection.clone()).run());
+        world.spawn(schemas::copy_task(self.clone(), source.fork(), selection.clone()));
         let mut earlier = Earlier::default();
         while !self.is_ended() {
             let (began, mut findings) = (world.mono(), Findings::default());
@@ -200,6 +208,7 @@ impl Supervisor {
         let (stored, knows_stored) = calls::keep(&self.node, mirror).await;
         let following = self.topics(Phase::follows_source);
         let view = self.follow_topics(source, selection, Among::All(&mut earlier.hidden), findings).await?;
+        schemas::follow(self, source, selection, findings).await;
         let (reports, _) = calls::gather(&self.node, &self.mirror.name).await;
         let fetching = self.topics(Phase::is_fetching);
         let commands = {

@@ -105,6 +105,8 @@ pub mod expire_delegation_token_request;
 pub mod expire_delegation_token_response;
 pub mod fetch_request;
 pub mod fetch_response;
+pub mod fetch_schemas_request;
+pub mod fetch_schemas_response;
 pub mod find_coordinator_request;
 pub mod find_coordinator_response;
 pub mod group_metadata_key;
@@ -280,6 +282,8 @@ pub use expire_delegation_token_request::ExpireDelegationTokenRequest;
 pub use expire_delegation_token_response::ExpireDelegationTokenResponse;
 pub use fetch_request::FetchRequest;
 pub use fetch_response::FetchResponse;
+pub use fetch_schemas_request::FetchSchemasRequest;
+pub use fetch_schemas_response::FetchSchemasResponse;
 pub use find_coordinator_request::FindCoordinatorRequest;
 pub use find_coordinator_response::FindCoordinatorResponse;
 pub use group_metadata_key::GroupMetadataKey;
@@ -447,6 +451,7 @@ pub const SCHEMAS: &[Schema] = &[
     Schema { key: 21002, name: "DescribeTopicStorage", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21003, name: "ReadAuditLog", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21004, name: "AlterStorage", min: 0, max: 0, flexible_from: 0 },
+    Schema { key: 21005, name: "FetchSchemas", min: 0, max: 0, flexible_from: 0 },
 ];
 
 /// Something to do with a message type that is chosen by its key.
@@ -533,6 +538,7 @@ pub fn with_request<R: Run>(key: i16, run: R) -> Option<R::Out> {
         21002 => run.run::<describe_topic_storage_request::DescribeTopicStorageRequest>(),
         21003 => run.run::<read_audit_log_request::ReadAuditLogRequest>(),
         21004 => run.run::<alter_storage_request::AlterStorageRequest>(),
+        21005 => run.run::<fetch_schemas_request::FetchSchemasRequest>(),
         _ => return None,
     })
 }
@@ -615,6 +621,7 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
         21002 => run.run::<describe_topic_storage_response::DescribeTopicStorageResponse>(),
         21003 => run.run::<read_audit_log_response::ReadAuditLogResponse>(),
         21004 => run.run::<alter_storage_response::AlterStorageResponse>(),
+        21005 => run.run::<fetch_schemas_response::FetchSchemasResponse>(),
         _ => return None,
     })
 }

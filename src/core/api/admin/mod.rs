@@ -9,6 +9,7 @@ pub(super) mod k21001_describe_mirrors;
 pub(super) mod k21002_describe_topic_storage;
 pub(super) mod k21003_read_audit_log;
 pub(super) mod k21004_alter_storage;
+pub(super) mod k21005_fetch_schemas;
 pub(super) mod k32_describe_configs;
 pub(super) mod k33_alter_configs;
 pub(super) mod k34_alter_replica_log_dirs;

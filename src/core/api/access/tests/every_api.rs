@@ -399,6 +399,10 @@ const ADMIN: &[Row] = &[
     (21_004, CLUSTER, |client| {
         client.ask::<AlterStorageResponse>(&AlterStorageRequest::default()).error_code
     }),
+    (21_005, TOPIC, |client| {
+        let request = FetchSchemasRequest { subject: Some("t-value".into()), ..Default::default() };
+        client.ask::<FetchSchemasResponse>(&request).error_code
+    }),
 ];
 
 /// A broker with the topic `t`, the group `g` and the transactional ID `x`.
