@@ -1,15 +1,7 @@
 //! What the three languages have in common.
 
-use ringlog_registry::SchemaType;
+pub use ringlog_registry::Source;
 use serde::{Deserialize, Serialize};
-
-/// A schema with all that it refers to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
-    pub schema_type: SchemaType,
-    /// Names and texts. Each text follows those that it refers to, so the schema itself is the last. It has no name.
-    pub files: Vec<(String, String)>,
-}
 
 /// The ways to print a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

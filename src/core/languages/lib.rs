@@ -6,8 +6,7 @@ mod question;
 
 pub use language::{Finding, Form, Language, Severity, Source};
 pub use question::{Answer, Question};
+pub use ringlog_registry::{REFERENCES_MAX, SCHEMA_BYTES_MAX};
 
-/// The limits of a schema. Past one of them it is refused.
-pub const SCHEMA_BYTES_MAX: usize = 2 << 20;
+/// A schema that is nested more deeply is refused.
 pub const DEPTH_MAX: usize = 100;
-pub const REFERENCES_MAX: usize = 200;

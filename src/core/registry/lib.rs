@@ -10,6 +10,7 @@ mod decide;
 mod names;
 mod ranges;
 mod schema;
+mod source;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -17,5 +18,6 @@ mod tests;
 pub use codec::{decode_edits, encode_edits};
 pub use decide::{Proposal, Refusal, Step};
 pub use names::{Name, SchemaKey, context_of, context_scope, qualify, topic_of};
-pub use schema::{Guid, Reference, Schema, SchemaType};
+pub use schema::{Guid, Reference, Schema, SchemaType, json_string};
+pub use source::{REFERENCES_MAX, SCHEMA_BYTES_MAX, Source};
 pub use state::{Edit, Mode, Registry, Version};

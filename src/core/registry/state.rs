@@ -116,7 +116,8 @@ impl Registry {
     }
 
     /// The highest of these IDs that a context has, or had.
-    pub(crate) fn highest_id(&self, context: &str, ids: Range<i32>) -> Option<i32> {
+    #[must_use]
+    pub fn highest_id(&self, context: &str, ids: Range<i32>) -> Option<i32> {
         let key = |id| SchemaKey { context: context.into(), id };
         self.ids.range(key(ids.start)..key(ids.end)).next_back().map(|(key, _)| key.id)
     }
@@ -171,6 +172,14 @@ impl Registry {
         })
     }
 
+    /// The version of a subject that has an ID: the newest live one, or else the newest.
+    #[must_use]
+    pub fn version_with_id(&self, subject: &Name, id: i32) -> Option<Version> {
+        let at = |number| (SchemaKey::of(subject, id), subject.clone(), number);
+        let numbers = self.holders.range(at(i32::MIN)..=at(i32::MAX));
+        numbers.filter_map(|it| self.version(subject, it.2)).max_by_key(|it| !it.is_deleted)
+    }
+
     /// The schemas that refer to a version.
     pub fn referrers<'a>(
         &'a self,
@@ -191,6 +200,16 @@ impl Registry {
     #[must_use]
     pub fn mode(&self, scope: &str) -> Option<Mode> {
         self.modes.get(scope).copied()
+    }
+
+    /// The scopes that have settings of their own.
+    pub fn scopes_with_config(&self) -> impl Iterator<Item = &Name> {
+        self.configs.into_iter().map(|(scope, _)| scope)
+    }
+
+    /// The scopes that have a mode of their own.
+    pub fn scopes_with_mode(&self) -> impl Iterator<Item = &Name> {
+        self.modes.into_iter().map(|(scope, _)| scope)
     }
 
     /// Changes whenever the subject's versions do, or the settings or the mode of the subject or of its context.
