@@ -1,9 +1,12 @@
 //! Parses, prints and compares schemas in Avro, Protobuf and JSON Schema, with the results of Confluent's registry. Schemas are
 //! untrusted, so a broker runs this code only in its confined child process.
 
+mod avro;
 mod language;
 mod question;
+mod tree;
 
+pub use avro::Avro;
 pub use language::{Finding, Form, Language, Severity, Source};
 pub use question::{Answer, Question};
 pub use ringlog_registry::{REFERENCES_MAX, SCHEMA_BYTES_MAX};

@@ -1,6 +1,10 @@
 //! Checks keys and values against their schemas, without building values. `ringlog-languages` compiles a schema into a
 //! *shape*, a table of types, in the confined process. The broker only walks a payload along that table.
 
+mod avro;
+
+pub use avro::{AvroField, AvroShape, AvroType};
+
 /// Why a payload doesn't fit its schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Misfit {
