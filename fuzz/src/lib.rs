@@ -8,6 +8,7 @@
 pub mod disk;
 pub mod journal;
 pub mod mutate;
+pub mod schemas;
 pub mod security;
 pub mod seeds;
 pub mod share;
@@ -54,5 +55,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("record", disk::record, 256, 64 << 10),
     target("share_state", share::share_state, 1024, 512 << 10),
     target("tier", tier::blob, 256, 64 << 10),
+    target("avro_schema", schemas::avro_schema, 1024, 256 << 10),
+    target("avro_payload", schemas::avro_payload, 1024, 256 << 10),
     target("config", disk::config, 256, 256 << 10),
 ];

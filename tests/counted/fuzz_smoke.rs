@@ -49,6 +49,16 @@ fn acl_host_survives() {
 }
 
 #[test]
+fn avro_payload_survives() {
+    run_target("avro_payload");
+}
+
+#[test]
+fn avro_schema_survives() {
+    run_target("avro_schema");
+}
+
+#[test]
 fn batch_survives() {
     run_target("batch");
 }

@@ -1,0 +1,4 @@
+#![no_main]
+//! The fuzz target `avro_schema`.
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| ringlog_fuzz::schemas::avro_schema(data));
