@@ -3,11 +3,13 @@
 
 mod avro;
 mod language;
+mod protobuf;
 mod question;
 mod tree;
 
 pub use avro::Avro;
 pub use language::{Finding, Form, Language, Severity, Source};
+pub use protobuf::Protobuf;
 pub use question::{Answer, Question};
 pub use ringlog_registry::{REFERENCES_MAX, SCHEMA_BYTES_MAX};
 

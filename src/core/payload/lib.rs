@@ -2,8 +2,10 @@
 //! *shape*, a table of types, in the confined process. The broker only walks a payload along that table.
 
 mod avro;
+mod protobuf;
 
 pub use avro::{AvroField, AvroShape, AvroType};
+pub use protobuf::{ProtobufField, ProtobufKind, ProtobufMessage, ProtobufNested, ProtobufShape};
 
 /// Why a payload doesn't fit its schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
