@@ -2,12 +2,14 @@
 //! untrusted, so a broker runs this code only in its confined child process.
 
 mod avro;
+mod json;
 mod language;
 mod protobuf;
 mod question;
 mod tree;
 
 pub use avro::Avro;
+pub use json::JsonSchema;
 pub use language::{Finding, Form, Language, Severity, Source};
 pub use protobuf::Protobuf;
 pub use question::{Answer, Question};

@@ -5,7 +5,7 @@ use crate::DEPTH_MAX;
 use ringlog_base::{LookupMap, Order};
 use std::fmt::{self, Display, Formatter, Write};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tree {
     Null,
     Bool(bool),
