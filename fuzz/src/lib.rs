@@ -57,5 +57,6 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("tier", tier::blob, 256, 64 << 10),
     target("avro_schema", schemas::avro_schema, 1024, 256 << 10),
     target("avro_payload", schemas::avro_payload, 1024, 256 << 10),
+    target("json_schema", schemas::json_schema, 1024, 1 << 20),
     target("config", disk::config, 256, 256 << 10),
 ];

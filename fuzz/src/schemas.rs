@@ -1,6 +1,6 @@
 //! Schemas that clients register, and payloads that they produce.
 
-use ringlog_languages::{Avro, Form, Language, Source};
+use ringlog_languages::{Avro, Form, JsonSchema, Language, Source};
 use ringlog_registry::SchemaType;
 
 fn parse<L: Language>(schema_type: SchemaType, texts: &[&[u8]], is_new: bool) -> Option<L> {
@@ -56,4 +56,19 @@ pub(super) fn avro_schema_seeds() -> Vec<Vec<u8>> {
 pub(super) fn avro_payload_seeds() -> Vec<Vec<u8>> {
     let order = b"\0\x02\x02\x04hi\x02ab\x01\x0c\x02k1234\0\x02\x04\0\0cd\0\0\0";
     vec![[AVRO_ORDER.as_bytes(), order].concat(), order.to_vec()]
+}
+
+pub fn json_schema(data: &[u8]) {
+    language::<JsonSchema>(SchemaType::Json, data);
+}
+
+const JSON_ORDER: &str = r##"{"$id":"a://b/order","type":"object","required":["id"],"properties":{
+"id":{"type":["integer","null"],"multipleOf":0.5,"maximum":1e3},"parts":{"items":{"$ref":"#"},"contains":true},
+"state":{"oneOf":[{"enum":["A",1.0]},{"$ref":"#/$defs/a~1b"},{"not":{"pattern":"^(a|[b])"}}]}},
+"patternProperties":{"^s":{"if":{"const":1},"then":false}},"unevaluatedProperties":false,"$defs":{"a/b":{}}}"##;
+
+pub(super) fn json_schema_seeds() -> Vec<Vec<u8>> {
+    let modern = JSON_ORDER.replacen('{', r#"{"$schema":"draft/2020-12","#, 1).replace("state", "step");
+    let users = [JSON_ORDER, r#"{"allOf":[{"$ref":"other"},{"minProperties":1}]}"#, &modern];
+    users.map(|text| format!("{JSON_ORDER}\0{text}").into_bytes()).into()
 }

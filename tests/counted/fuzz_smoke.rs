@@ -109,6 +109,11 @@ fn journal_files_survives() {
 }
 
 #[test]
+fn json_schema_survives() {
+    run_target("json_schema");
+}
+
+#[test]
 fn key_store_survives() {
     run_target("key_store");
 }
