@@ -12,7 +12,7 @@ pub use avro::Avro;
 pub use json::JsonSchema;
 pub use language::{Finding, Form, Language, Severity, Source};
 pub use protobuf::Protobuf;
-pub use question::{Answer, Question};
+pub use question::{Answer, Question, answer};
 pub use ringlog_registry::{REFERENCES_MAX, SCHEMA_BYTES_MAX};
 
 /// A schema that is nested more deeply is refused.

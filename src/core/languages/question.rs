@@ -1,6 +1,8 @@
 //! What a broker asks its confined process.
 
-use crate::language::{Finding, Form, Source};
+use crate::language::{Finding, Form, Language, Source};
+use crate::{Avro, JsonSchema, Protobuf};
+use ringlog_registry::SchemaType;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,4 +31,32 @@ pub enum Answer {
         backward: Vec<Finding>,
         forward: Vec<Finding>,
     },
+}
+
+#[must_use]
+pub fn answer(question: Question) -> Answer {
+    let (Question::Print { source, .. } | Question::Compare { new: source, .. }) = &question;
+    let answer = match source.schema_type {
+        SchemaType::Avro => answer_in::<Avro>(question),
+        SchemaType::Protobuf => answer_in::<Protobuf>(question),
+        SchemaType::Json => answer_in::<JsonSchema>(question),
+    };
+    answer.unwrap_or_else(Answer::Invalid)
+}
+
+fn answer_in<L: Language>(question: Question) -> Result<Answer, String> {
+    match question {
+        Question::Print { source, is_new, forms } => {
+            let schema = L::parse(&source, is_new)?;
+            Ok(Answer::Printed(forms.into_iter().map(|form| schema.print(form)).collect()))
+        }
+        Question::Compare { new, old, backward, forward } => {
+            let new = L::parse(&new, false)?;
+            let old = L::parse(&old, false)?;
+            Ok(Answer::Compared {
+                backward: if backward { L::compare(&new, &old) } else { Vec::new() },
+                forward: if forward { L::compare(&old, &new) } else { Vec::new() },
+            })
+        }
+    }
 }

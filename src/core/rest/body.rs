@@ -76,6 +76,13 @@ impl Sent {
             "JSON" => SchemaType::Json,
             _ => return Err("The schemaType must be AVRO, PROTOBUF or JSON.".to_owned()),
         };
+        for key in ["schemaTagsToAdd", "schemaTagsToRemove"] {
+            if !list(object, key)?.is_empty() {
+                return Err(format!(
+                    "This registry has no {key}. Write the tags into the schema or its metadata."
+                ));
+            }
+        }
         let references = list(object, "references")?;
         if references.len() > REFERENCES_MAX {
             return Err(format!("A schema may refer to at most {REFERENCES_MAX} others."));

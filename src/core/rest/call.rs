@@ -14,6 +14,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 const NAME_BYTES_MAX: usize = 1024;
+/// In Confluent's registry, all contexts inherit from this one.
+pub(crate) const GLOBAL_SCOPE: &str = ":.__GLOBAL:";
 
 /// The actions of the audit log.
 pub(crate) mod action {
@@ -150,7 +152,7 @@ pub(crate) fn check_scope(scope: &str) -> Decided<()> {
         format!("The name of a subject may have at most {NAME_BYTES_MAX} bytes, with its context.")
     } else if scope.contains(char::is_control) {
         format!("The name {scope:?} has a control character.")
-    } else if scope.starts_with(":*:") || context_of(scope) == ".__GLOBAL" {
+    } else if scope.starts_with(":*:") || scope.starts_with(GLOBAL_SCOPE) {
         "Nothing is stored for all contexts at once. Name one of them.".to_owned()
     } else {
         return Ok(());

@@ -123,9 +123,14 @@ impl Verdict {
 fn explain(finding: &Finding, number: i32, is_backward: bool) -> String {
     let Finding { field, reader_type, writer_type, cause, reader_remedy, writer_remedy, .. } = finding;
     let (direction, old_type, new_type, remedy) = if is_backward {
-        (format!("Reading version {number} with the new schema"), writer_type, reader_type, reader_remedy)
+        (
+            format!("Reading records of version {number} with the new schema"),
+            writer_type,
+            reader_type,
+            reader_remedy,
+        )
     } else {
-        (format!("Reading the new schema with version {number}"), reader_type, writer_type, writer_remedy)
+        (format!("Reading new records with version {number}"), reader_type, writer_type, writer_remedy)
     };
     let place = if field.is_empty() { "the top level".to_owned() } else { format!("`{field}`") };
     let [old_type, new_type] = [old_type, new_type].map(|it| it.as_deref().unwrap_or("missing"));

@@ -14,7 +14,7 @@ const RULE_LISTS: [&str; 3] = ["migrationRules", "domainRules", "encodingRules"]
 const STAMP: &str = "confluent:version";
 
 /// A part is null if the client has left it out, and an empty object if the client wants none.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Contract {
     pub(crate) metadata: Value,
     pub(crate) rule_set: Value,
@@ -66,6 +66,12 @@ impl Contract {
 
     pub(crate) fn is_that_of(&self, schema: &Schema) -> bool {
         stored_text(&self.metadata) == schema.metadata && stored_text(&self.rule_set) == schema.rule_set
+    }
+
+    /// The version that a schema names in its metadata doesn't count.
+    pub(crate) fn is_like_that_of(&self, schema: &Schema) -> bool {
+        let texts = |it: Contract| [&it.metadata, &it.rule_set].map(stored_text);
+        texts(self.clone().stamped(None)) == texts(Contract::of(schema).stamped(None))
     }
 
     /// Completes a schema with this contract and its GUID. For the text, the references and the properties, the hashed bytes
@@ -131,6 +137,7 @@ pub(crate) fn rule_set(sent: &Value) -> Result<Value, String> {
     for key in RULE_LISTS {
         let mut names = SortedSet::new();
         for rule in list(sent, key)? {
+            check_rule(rule)?;
             let name = text(rule, "name")?;
             if name.is_empty() || !names.insert(name) {
                 return Err(format!("Each of the {key} needs a name of its own."));
@@ -138,6 +145,21 @@ pub(crate) fn rule_set(sent: &Value) -> Result<Value, String> {
         }
     }
     bounded(pruned(sent), "ruleSet")
+}
+
+/// A rule that clients can't parse would keep them from reading the schema.
+fn check_rule(rule: &Value) -> Result<(), String> {
+    let modes = ["UPGRADE", "DOWNGRADE", "UPDOWN", "WRITE", "READ", "WRITEREAD"];
+    for (key, words) in [("kind", &["TRANSFORM", "CONDITION"][..]), ("mode", &modes)] {
+        if !rule[key].is_null() && !words.contains(&text(rule, key)?) {
+            return Err(format!("A rule's {key} is one of {}.", words.join(", ")));
+        }
+    }
+    for (key, _) in members(&rule["params"], "params")? {
+        text(&rule["params"], key)?;
+    }
+    text_set(rule, "tags")?;
+    ["doc", "type", "expr", "onSuccess", "onFailure"].iter().try_for_each(|key| text(rule, key).map(drop))
 }
 
 fn members<'a>(

@@ -58,10 +58,9 @@ impl Exchange {
                     if let Some(response) = conclude(change, result, registry) {
                         return Effect::Respond(response);
                     }
-                } else if let Err(Refusal::Unavailable(why)) = result {
-                    return unavailable(&format!("This broker may lack the newest schemas. {why}"));
-                } else if result.is_err() {
-                    return unavailable("This broker may lack the newest schemas.");
+                } else if let Err(refusal) = result {
+                    let why = if let Refusal::Unavailable(why) = &refusal { why } else { "" };
+                    return unavailable(format!("This broker may lack the newest schemas. {why}").trim_end());
                 }
                 self.is_fresh = true;
             }

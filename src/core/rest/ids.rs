@@ -52,7 +52,13 @@ impl<'a> Call<'a> {
     pub(crate) fn version_object(&self, subject: &str, version: Version) -> Decided<Object> {
         let schema = self.schema_of(subject, version);
         let text = self.formatted(subject, version.id, schema)?;
-        Ok(Object::default().with_version(subject, version).with_schema(schema, text))
+        let object = Object::default().with_version(subject, version);
+        if schema.references.is_empty() || self.target.value("referenceFormat") != Some("qualified") {
+            return Ok(object.with_schema(schema, text));
+        }
+        let mut schema = Schema::clone(schema);
+        schema.references.iter_mut().for_each(|it| it.subject = qualify(context_of(subject), &it.subject));
+        Ok(object.with_schema(&schema, text))
     }
 
     /// The text of a stored schema in the format that the request names.

@@ -4,7 +4,7 @@
 //! A version comes after those that it refers to, or in the same batch. With `dryRun=true` nothing changes.
 
 use crate::body::{Sent, list, number, text};
-use crate::call::{Call, action, check_subject};
+use crate::call::{Call, GLOBAL_SCOPE, action, check_subject};
 use crate::compatibility::shortened;
 use crate::config::{config_step, updated};
 use crate::contract::hash;
@@ -69,11 +69,17 @@ impl Call<'_> {
         for entry in versions {
             steps.push(self.version_step(entry)?);
         }
-        for entry in configs {
+        let is_global = |entry: &&Value| entry["subject"] == GLOBAL_SCOPE;
+        for entry in configs.iter().chain(modes).filter(is_global) {
+            warnings.push(format!(
+                "Contexts inherit nothing here, so {entry} is left out. Set it for each context."
+            ));
+        }
+        for entry in configs.iter().filter(|entry| !is_global(entry)) {
             let scope = self.scope_of(entry)?;
             steps.push(config_step(scope.clone(), &updated(json!({}), entry, &scope, warnings)?));
         }
-        for entry in modes {
+        for entry in modes.iter().filter(|entry| !is_global(entry)) {
             steps.push(Step::SetMode { scope: self.scope_of(entry)?, mode: Some(mode_in(entry)?) });
         }
         Ok(steps)

@@ -21,6 +21,8 @@ mod register;
 mod routes;
 mod subjects;
 mod target;
+#[cfg(test)]
+mod tests;
 
 pub use body::BODY_BYTES_MAX;
 pub use exchange::Exchange;

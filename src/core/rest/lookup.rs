@@ -85,10 +85,9 @@ impl Call<'_> {
         is_write: bool,
     ) -> Decided<Option<Version>> {
         let Sent { schema: sent, contract, .. } = &new.sent;
-        let is_alike = |a: Contract, b: Contract| a.or(&Contract::of(sent)).stamped(None) == b.stamped(None);
         let ways: [Fits; 3] =
-            [&|it| contract.is_that_of(it), &|it| is_alike(new.contract.clone(), Contract::of(it)), &|it| {
-                !is_write && is_alike(contract.or(&Contract::of(it)), Contract::of(it))
+            [&|it| contract.is_that_of(it), &|it| new.contract.is_like_that_of(it), &|it| {
+                !is_write && contract.or(&Contract::of(it)).is_like_that_of(it)
             }];
         let schemas = versions.iter().rev().map(|it| (*it, self.schema_of(new.subject, *it)));
         let schemas = Vec::from_iter(schemas.filter(|(_, it)| it.schema_type == sent.schema_type));

@@ -1,0 +1,70 @@
+//! Moving in from another registry.
+
+use super::*;
+
+fn entry(subject: &str, version: i32, id: i32, schema: Value) -> Value {
+    with(schema, json!({"subject": subject, "version": version, "id": id}))
+}
+
+#[test]
+fn a_batch_keeps_ids_and_texts_and_can_be_sent_again() {
+    let sorted = r#"{"fields": [], "name": "P", "type": "record"}"#;
+    let guid = "00000000-0000-0000-0000-000000000009";
+    let batch = json!({
+        "versions": [
+            entry("whole", 3, 70, referring("W", "P", "part")),
+            entry("part", 1, 50, json!({"schema": sorted})),
+            entry(":.eu:old", 1, 9, json!({"schema": "{broken", "deleted": true, "guid": guid})),
+        ],
+        "configs": [{"compatibilityLevel": "FULL"}, {"subject": ":.__GLOBAL:", "normalize": true}],
+        "modes": [{"subject": "part", "mode": "READONLY"}],
+        "idFloor": 1000,
+    });
+    let mut cluster = Cluster::default();
+    let planned = cluster.ok("POST /import?dryRun=true", batch.clone());
+    assert!(cluster.controller.is_empty() && cluster.audit.is_none());
+    assert_eq!(cluster.ok("POST /import", batch.clone()), planned);
+    assert_eq!([&planned["versions"], &planned["configs"], &planned["modes"]], [3, 1, 1]);
+    assert_has(&planned["warnings"].to_string(), &["Version 1 of :.eu:old is kept", "__GLOBAL"]);
+    assert_eq!(cluster.ok("POST /import", batch)["unchanged"], 5);
+    assert_eq!(cluster.effects, "c");
+    assert_eq!(cluster.get(&format!("/schemas/guids/{guid}"))["schema"], "{broken");
+    assert_eq!(cluster.get("/schemas/ids/50")["schema"], sorted);
+    assert_eq!(cluster.register("part", record("P", &[])), [50, 1]);
+    assert_eq!(cluster.register("new", record("N", &[])), [1001, 1]);
+}
+
+#[test]
+fn a_batch_with_a_conflict_changes_nothing() {
+    let mut cluster = Cluster::default();
+    cluster.register("s", record("R", &[]));
+    let before = cluster.controller.clone();
+    for conflict in [entry("t", 1, 1, record("T", &[])), entry("s", 1, 8, record("T", &[]))] {
+        cluster.fails(
+            "POST /import",
+            json!({"versions": [entry("u", 1, 5, record("U", &[])), conflict]}),
+            42205,
+        );
+    }
+    cluster.fails("POST /import", json!({"schemas": []}), 400);
+    assert_eq!(cluster.controller, before);
+}
+
+#[test]
+fn import_mode_takes_ids_and_never_overwrites() {
+    let register = "POST /subjects/s/versions";
+    let mut cluster = Cluster::default();
+    cluster.register("other", record("O", &[]));
+    cluster.fails(register, entry("s", 5, 100, record("R", &[])), 42205);
+    cluster.fails("PUT /mode", json!({"mode": "IMPORT"}), 42205);
+    cluster.ok("PUT /mode/s", json!({"mode": "import"}));
+    cluster.fails(register, record("R", &[]), 42205);
+    for _ in 0..2 {
+        assert_eq!(cluster.register("s", entry("s", 5, 100, record("R", &[]))), [100, 5]);
+        assert_eq!(cluster.register("s", json!({"id": 7, "schema": "{broken"})), [7, 6]);
+    }
+    cluster.fails(register, entry("s", 5, 101, record("Other", &[])), 42205);
+    cluster.fails(register, entry("s", 9, 100, record("Other", &[])), 42205);
+    cluster.ok("DELETE /mode/s", NONE);
+    assert_has(&cluster.fails(register, record("R", &["a"]), 40901), &["Version 6 can't be compared"]);
+}
