@@ -20,13 +20,13 @@ pub(super) enum Fault {
     TwoSources(usize, Word, Word),
     /// A warning: the field's alias matches a writer's field that another field reads too.
     SharedSource(usize, Word),
-    /// A warning: the numbers are read with another unit or scale.
-    Unit,
+    /// A warning: the values are read as another logical type, or with another scale.
+    Logical,
 }
 
 impl Fault {
     pub(super) fn is_warning(&self) -> bool {
-        matches!(self, Fault::SharedSource(..) | Fault::Unit)
+        matches!(self, Fault::SharedSource(..) | Fault::Logical)
     }
 }
 
@@ -194,8 +194,8 @@ impl Comparer<'_> {
         {
             self.fault(at, Fault::Name);
         }
-        if reader.unit().zip(writer.unit()).is_some_and(|(reader, writer)| reader != writer) {
-            self.fault(at, Fault::Unit);
+        if reader.logical().zip(writer.logical()).is_some_and(|(reader, writer)| reader != writer) {
+            self.fault(at, Fault::Logical);
         }
     }
 

@@ -83,8 +83,9 @@ pub(super) fn normalized(schema: &Schema, id: Id, value: &Tree) -> Option<Tree> 
         (Kind::Primitive("int" | "long"), Tree::Number(digits)) if numbers::is_integer(digits) => {
             Some(value.clone())
         }
-        (Kind::Primitive("string" | "bytes") | Kind::Enum { .. } | Kind::Fixed(_), Tree::Text(_)) => {
-            Some(value.clone())
+        (Kind::Primitive("string") | Kind::Enum { .. }, Tree::Text(_)) => Some(value.clone()),
+        (Kind::Primitive("bytes") | Kind::Fixed(_), Tree::Text(text)) => {
+            Some(Tree::Text(text.replace(|it| it > '\u{ff}', "?")))
         }
         (_, Tree::Number(_) | Tree::Text(_)) => None,
         (Kind::Array(of), Tree::Array(items)) => {

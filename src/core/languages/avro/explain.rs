@@ -140,8 +140,8 @@ impl Explainer<'_> {
         match fault {
             Fault::Type => changed_type(format!("A value of the type {written} can't be read as {read}.")),
             Fault::Size => changed_type("A fixed type can't change its size.".into()),
-            Fault::Unit => changed_type(format!(
-                "Numbers of the type {written} are read as {read}, which changes their values."
+            Fault::Logical => changed_type(format!(
+                "Values of the type {written} are read as {read}, which changes their meaning."
             )),
             Fault::Branch => [
                 format!("The reader's union has no branch for values of the type {written}."),
@@ -196,7 +196,7 @@ fn rule(fault: &Fault) -> &'static str {
         Fault::MissingField(_) => "READER_FIELD_MISSING_DEFAULT_VALUE",
         // Confluent has no names for these.
         Fault::TwoSources(..) | Fault::SharedSource(..) => "AMBIGUOUS_ALIAS",
-        Fault::Unit => "LOGICAL_TYPE_CHANGED",
+        Fault::Logical => "LOGICAL_TYPE_CHANGED",
     }
 }
 

@@ -5,6 +5,7 @@
 mod compare;
 mod defaults;
 mod explain;
+mod logical;
 mod model;
 mod numbers;
 mod parse;

@@ -96,23 +96,6 @@ impl Kind {
     }
 }
 
-impl Type {
-    /// The logical type, if it gives numbers a unit, and for a decimal its scale.
-    pub(super) fn unit(&self) -> Option<(&str, Option<i32>)> {
-        let property = |key| self.properties.iter().find(|(name, _)| name == key).map(|(_, value)| value);
-        let name = property("logicalType")?.as_text()?;
-        let is_time = ["time-", "timestamp-", "local-timestamp-"]
-            .iter()
-            .any(|it| matches!(name.strip_prefix(it), Some("millis" | "micros" | "nanos")));
-        match (name, property("scale")) {
-            ("decimal", Some(Tree::Number(scale))) => Some((name, scale.parse().ok())),
-            ("decimal", _) => Some((name, Some(0))),
-            _ if is_time || name == "date" || name == "big-decimal" => Some((name, None)),
-            _ => None,
-        }
-    }
-}
-
 impl Schema {
     pub(super) fn text(&self, word: Word) -> &str {
         &self.words[word.0]
@@ -152,9 +135,9 @@ impl Schema {
             }
             _ => keyword.to_owned(),
         };
-        match it.unit() {
-            Some((unit, Some(scale))) => format!("{plain} ({unit} with scale {scale})"),
-            Some((unit, None)) => format!("{plain} ({unit})"),
+        match it.logical() {
+            Some((logical, Some(scale))) => format!("{plain} ({logical} with scale {scale})"),
+            Some((logical, None)) => format!("{plain} ({logical})"),
             None => plain,
         }
     }

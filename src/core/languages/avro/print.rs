@@ -100,7 +100,7 @@ impl Printer<'_> {
             self.entry("doc", &Quoted(doc));
         }
         self.contents(&it.kind, space);
-        self.properties(&it.properties);
+        self.properties(&it.properties, if self.form == Form::Normalized { it.leading_keys() } else { &[] });
         self.aliases(&it.aliases, space);
         self.text.push('}');
     }
@@ -153,7 +153,7 @@ impl Printer<'_> {
             }
             self.entry("aliases", &self.words(&aliases));
         }
-        self.properties(&field.properties);
+        self.properties(&field.properties, &[]);
         self.text.push('}');
     }
 
@@ -161,9 +161,10 @@ impl Printer<'_> {
         Tree::Array(words.iter().map(|it| Tree::Text(self.schema.text(*it).to_owned())).collect())
     }
 
-    fn properties(&mut self, properties: &Properties) {
+    fn properties(&mut self, properties: &Properties, leading: &[&str]) {
         let object = Tree::Object(properties.clone());
-        if let Tree::Object(entries) = if self.is_sorted { object.sorted() } else { object } {
+        if let Tree::Object(mut entries) = if self.is_sorted { object.sorted() } else { object } {
+            entries.order_by_key(|(key, _)| leading.iter().position(|it| it == key).unwrap_or(leading.len()));
             entries.iter().for_each(|(key, value)| self.entry(key, value));
         }
     }

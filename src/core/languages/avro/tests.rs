@@ -77,10 +77,16 @@ fn a_likeness_sorts_what_has_no_order_and_inlines_references() {
 }
 
 #[test]
-fn normalizing_converts_defaults_by_the_first_branch() {
+fn normalizing_converts_defaults_and_sorts_properties() {
     for (given, normalized) in [
         ("'double','default':1", "'double','default':1.0"),
         ("'float','default':16777217", "'float','default':1.6777216E7"),
+        (
+            "{'type':'int','b':1,'a':1,'logicalType':'date'}",
+            "{'type':'int','logicalType':'date','a':1,'b':1}",
+        ),
+        ("{'type':'long','logicalType':'date','a':1}", "{'type':'long','a':1,'logicalType':'date'}"),
+        ("'bytes','default':'é€'", "'bytes','default':'é?'"),
         ("['null','string'],'default':'x'", "['null','string']"),
         ("['string','null'],'default':null", "['string','null'],'default':null"),
         (
