@@ -140,6 +140,7 @@ impl<'a> Loader<'a> {
             Tree::Bool(_) if outer.draft == Draft::Four => self.expect(outer, tree, "an object in draft 4"),
             Tree::Bool(false) => NOTHING,
             Tree::Bool(true) => ANYTHING,
+            Tree::Object(entries) if entries.is_empty() => ANYTHING,
             Tree::Object(_) => self.ids.get(&address(tree)).copied().unwrap_or_else(|| {
                 let id = self.add(Node::Anything);
                 self.ids.insert(address(tree), id);

@@ -7,6 +7,8 @@ use ringlog_base::LookupMap;
 
 /// Each relative `$id` and `$ref` copies its base, so a longer `$id` doesn't count.
 const URI_BYTES_MAX: usize = 500;
+/// For the same reason, further subschemas can't be found by their `$id`, only by a pointer.
+const RESOURCES_MAX: usize = 20_000;
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Draft {
@@ -88,7 +90,7 @@ impl<'a> Resolver<'a> {
         let id = tree.get(if place.draft == Draft::Four { "id" } else { "$id" }).and_then(Tree::as_text);
         if let Some(id) = id {
             let (uri, anchor) = id.split_once('#').unwrap_or((id, ""));
-            if !uri.is_empty() {
+            if !uri.is_empty() && self.resources.len() < RESOURCES_MAX {
                 place = self.add_resource(join(&self.resources[place.resource].0, uri), place);
             }
             self.anchors.insert((place.resource, anchor), place);
