@@ -86,9 +86,3 @@ impl Schema {
         self.text.len() + self.metadata.len() + self.rule_set.len() + references
     }
 }
-
-/// A text in JSON's quotes. The quick start optimizes this package but not `ringlog-rest`, which quotes a schema for each lookup.
-#[must_use]
-pub fn json_string(text: &str) -> String {
-    serde_json::to_string(text).expect("every text can be written")
-}

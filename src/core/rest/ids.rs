@@ -2,9 +2,9 @@
 
 use crate::call::{Call, action, denial};
 use crate::inquiry::Specimen;
-use crate::outcome::{Code, Decided, Object};
+use crate::outcome::{Code, Decided, Object, json_string};
 use ringlog_languages::Form;
-use ringlog_registry::{Name, Schema, SchemaKey, SchemaType, Version, context_of, json_string, qualify};
+use ringlog_registry::{Name, Schema, SchemaKey, SchemaType, Version, context_of, qualify};
 use serde_json::json;
 use std::sync::Arc;
 

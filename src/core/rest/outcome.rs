@@ -2,7 +2,7 @@
 
 use crate::inquiry::Inquiries;
 use crate::protocol::Response;
-use ringlog_registry::{Guid, Proposal, Registry, Schema, SchemaType, Version, json_string};
+use ringlog_registry::{Guid, Proposal, Registry, Schema, SchemaType, Version};
 use serde_json::{Value, json};
 
 pub(crate) type Decided<T> = Result<T, Stop>;
@@ -142,4 +142,10 @@ impl Object {
 
 pub(crate) fn array(items: Vec<String>) -> String {
     format!("[{}]", items.join(","))
+}
+
+/// The quick start doesn't optimize this package. `to_string` would compile the loop over the bytes here, while `format!` and
+/// `Value` bring their own optimized code.
+pub(crate) fn json_string(text: &str) -> String {
+    format!("{}", Value::from(text))
 }

@@ -2,10 +2,10 @@
 
 use crate::call::{Call, action, enclosing, no_subject, no_version, version_number};
 use crate::contract::Contract;
-use crate::outcome::{Code, Decided, Object};
+use crate::outcome::{Code, Decided, Object, json_string};
 use crate::protocol::Access;
 use ringlog_base::SortedMap;
-use ringlog_registry::{Name, Version, context_of, context_scope, json_string, qualify};
+use ringlog_registry::{Name, Version, context_of, context_scope, qualify};
 
 /// As the context of a prefix, it stands for all contexts.
 const ALL_CONTEXTS: &str = ":*:";

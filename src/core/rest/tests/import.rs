@@ -68,3 +68,20 @@ fn import_mode_takes_ids_and_never_overwrites() {
     cluster.ok("DELETE /mode/s", NONE);
     assert_has(&cluster.fails(register, record("R", &["a"]), 40901), &["Version 6 can't be compared"]);
 }
+
+#[test]
+fn cycles_and_long_chains_of_references_end() {
+    let link = |n: i32, next: i32| {
+        let schema = referring(&format!("T{n}"), &format!("T{next}"), &format!("s{next}"));
+        entry(&format!("s{n}"), 1, n, schema)
+    };
+    let versions = Vec::from_iter((1..=202).map(|n| link(n, n + 1)).chain([link(300, 301), link(301, 300)]));
+    let mut cluster = Cluster::default();
+    cluster.ok("POST /import", json!({"versions": versions}));
+    let source = |id| cluster.broker.source_of(&ringlog_registry::SchemaKey::of("", id));
+    assert_has(&source(1).unwrap_err(), &["at most 200"]);
+    assert_has(&source(202).unwrap_err(), &["version 1 of s203"]);
+    assert_eq!(Vec::from_iter(source(300).unwrap().files.iter().map(|it| &it.0)), ["T300", "T301", ""]);
+    cluster.user = Some(User(|_, _| false));
+    cluster.fails("GET /subjects/s300/versions/1", NONE, 40301);
+}
