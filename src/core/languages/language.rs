@@ -42,6 +42,7 @@ pub struct Finding {
     pub cause: String,
     /// Sentences with the change of the new schema that would pass: if it is the reader's, and if it is the writer's.
     pub reader_remedy: String,
+    /// Empty for a warning that holds only if the new schema is the reader's.
     pub writer_remedy: String,
 }
 

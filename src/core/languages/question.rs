@@ -1,6 +1,6 @@
 //! What a broker asks its confined process.
 
-use crate::language::{Finding, Form, Language, Source};
+use crate::language::{Finding, Form, Language, Severity, Source};
 use crate::{Avro, JsonSchema, Protobuf};
 use ringlog_registry::SchemaType;
 use serde::{Deserialize, Serialize};
@@ -53,10 +53,10 @@ fn answer_in<L: Language>(question: Question) -> Result<Answer, String> {
         Question::Compare { new, old, backward, forward } => {
             let new = L::parse(&new, false)?;
             let old = L::parse(&old, false)?;
-            Ok(Answer::Compared {
-                backward: if backward { L::compare(&new, &old) } else { Vec::new() },
-                forward: if forward { L::compare(&old, &new) } else { Vec::new() },
-            })
+            let backward = if backward { L::compare(&new, &old) } else { Vec::new() };
+            let mut forward = if forward { L::compare(&old, &new) } else { Vec::new() };
+            forward.retain(|it| it.severity != Severity::Warning || !it.writer_remedy.is_empty());
+            Ok(Answer::Compared { backward, forward })
         }
     }
 }

@@ -82,10 +82,10 @@ impl ProtobufShape {
             return Ok(());
         }
         let written = self.follow(|it| &it.written, indexes, payload);
-        if written.is_some_and(fits) {
+        if written.is_some_and(|it| compiled.is_none_or(|other| other.0 != it.0) && fits(it)) {
             return Ok(());
         }
-        let is_bare = indexes.is_empty() && self.message_type(&[0], payload).is_some_and(fits);
+        let is_bare = indexes.is_empty() && self.follow(|it| &it.written, &[0], payload).is_some_and(fits);
         let mut walk = Walk { shape: self, trail: Some(Vec::new()) };
         let cause = match compiled.or(written) {
             _ if is_bare => {
@@ -98,15 +98,8 @@ impl ProtobufShape {
         Err(Misfit { field: names.join("."), cause: cause.to_owned() })
     }
 
-    /// The position in `messages` that the indexes name, and the message's bytes.
-    #[must_use]
-    pub fn message_type<'a>(&self, indexes: &[u8], payload: &'a [u8]) -> Option<(u32, &'a [u8])> {
-        self.follow(|it| &it.compiled, indexes, payload)
-            .or_else(|| self.follow(|it| &it.written, indexes, payload))
-    }
-
     /// Reads the number of indexes, and then the position of the type in the file and in each enclosing type. No indexes mean
-    /// the first type of the file.
+    /// the first type of the file. Returns the type's position in `messages`, and the message's bytes.
     fn follow<'a>(
         &self,
         choices: fn(&ProtobufNested) -> &Vec<Option<u32>>,

@@ -7,7 +7,7 @@ mod defaults;
 mod explain;
 mod logical;
 mod model;
-mod numbers;
+pub(crate) mod numbers;
 mod parse;
 mod print;
 mod shape;

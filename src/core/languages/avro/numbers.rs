@@ -25,7 +25,7 @@ pub(super) fn from_text(text: &str) -> Option<String> {
 }
 
 /// JSON has no infinite numbers, so those are printed in quotes.
-pub(super) fn double(value: f64) -> String {
+pub(crate) fn double(value: f64) -> String {
     if value.is_nan() {
         "\"NaN\"".to_owned()
     } else if value.is_infinite() {

@@ -176,17 +176,24 @@ impl<'a> Comparison<'a> {
 
     fn definitions(&mut self) {
         let [reader, writer] = self.current;
-        let reserved = NumberSet::new(writer.reserved.iter().flatten());
+        let reserved = self.current.map(|it| NumberSet::new(it.reserved.iter().flatten()));
         for read in &reader.fields.list {
             let written = writer.fields.numbered(read.number);
-            if let Some(namesake) = writer.fields.named(&read.name).filter(|it| it.number != read.number) {
+            // Whoever reserves the old number has given up its values on purpose.
+            if let Some(namesake) = writer.fields.named(&read.name)
+                && namesake.number != read.number
+                && !reserved[0].contains(namesake.number)
+                && !reserved[1].contains(read.number)
+            {
                 self.report(&NUMBER_CHANGED, [Some(read), Some(namesake)]);
             }
             match written {
                 Some(written) if reader.role != Role::Enum => self.fields([read, written]),
                 Some(_) => {}
                 None if read.is_required() => self.report(&REQUIRED_ADDED, [Some(read), None]),
-                None if reserved.contains(read.number) => self.report(&RESERVED_REUSED, [Some(read), None]),
+                None if reserved[1].contains(read.number) => {
+                    self.report(&RESERVED_REUSED, [Some(read), None])
+                }
                 None => {}
             }
         }

@@ -11,7 +11,6 @@ pub(super) struct Fault {
 }
 
 const KEEP_AND_ADD: [&str; 2] = ["Keep `{}`, and add a field with a new number for the new type."; 2];
-const KEEP: [&str; 2] = ["Go back to `{}`."; 2];
 const ONE_IS_LOST: &str = "A record may have two fields of the reader's oneof, and then it loses one.";
 const SEPARATE: [&str; 2] = [
     "Keep `{}`, and give the oneof a field with a new number.",
@@ -86,14 +85,14 @@ pub(super) const MADE_REQUIRED: Fault = Fault {
     severity: Warning,
     rule: "FIELD_MADE_REQUIRED",
     cause: "The reader can't parse a record that lacks the field.",
-    remedies: KEEP,
+    remedies: ["Go back to `{}`."; 2],
 };
 
 pub(super) const NUMBER_CHANGED: Fault = Fault {
     severity: Warning,
     rule: "NUMBER_CHANGED",
     cause: "Records have only the number, so the value would be lost or read under another name.",
-    remedies: KEEP,
+    remedies: ["Go back to `{}`, or reserve that number."; 2],
 };
 
 /// If the writer's schema is the new one, it has removed the field as it should.

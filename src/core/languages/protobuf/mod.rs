@@ -23,10 +23,8 @@ use base64::engine::general_purpose::STANDARD;
 use model::File;
 use ringlog_base::SortedSet;
 use ringlog_payload::ProtobufShape;
+use serialize::Hidden;
 use symbols::Symbols;
-
-/// The name of the schema's own file, as in Confluent's descriptors.
-const OWN_FILE: &str = "default";
 
 /// Limits a name with its package and enclosing types, because each member repeats them.
 const NAME_BYTES_MAX: usize = 1024;
@@ -48,14 +46,16 @@ impl Language for Protobuf {
             let file = read(name, text, &mut symbols, false);
             symbols.add_file(file.map_err(|why| format!("In the reference {name}: {why}"))?);
         }
-        Ok(Protobuf { file: read(OWN_FILE, text, &mut symbols, is_new)?, symbols })
+        Ok(Protobuf { file: read(Self::OWN_FILE, text, &mut symbols, is_new)?, symbols })
     }
 
     fn print(&self, form: Form) -> String {
         match form {
             Form::Stored | Form::Likeness | Form::Resolved => print::text(&self.file, &self.symbols, false),
             Form::Normalized => print::text(&self.file, &self.symbols, true),
-            Form::Serialized => STANDARD.encode(serialize::descriptor(&self.file, &self.symbols)),
+            Form::Serialized => {
+                STANDARD.encode(serialize::descriptor(&self.file, &self.symbols, Hidden::Last))
+            }
         }
     }
 
@@ -65,15 +65,12 @@ impl Language for Protobuf {
 }
 
 impl Protobuf {
+    /// The name of the schema's own file, as in Confluent's descriptors.
+    pub const OWN_FILE: &str = "default";
+
     #[must_use]
     pub fn shape(&self) -> ProtobufShape {
         shape::compile(&self.file, &self.symbols)
-    }
-
-    /// The full names of the schema's own message types, in the order of `ProtobufShape::messages`.
-    #[must_use]
-    pub fn message_names(&self) -> Vec<String> {
-        self.file.top.all_messages().iter().map(|it| it.shown_name().to_owned()).collect()
     }
 
     /// The name and the encoded descriptor of each reference, each built-in file that is needed, and the schema itself. Each
@@ -85,7 +82,10 @@ impl Protobuf {
         for file in self.symbols.references().chain([&self.file]) {
             self.collect_files(file, &mut seen, &mut files);
         }
-        files.iter().map(|file| (&*file.name, serialize::descriptor(file, &self.symbols))).collect()
+        files
+            .iter()
+            .map(|file| (&*file.name, serialize::descriptor(file, &self.symbols, Hidden::InPlace)))
+            .collect()
     }
 
     fn collect_files<'a>(&'a self, file: &'a File, seen: &mut SortedSet<&'a str>, files: &mut Vec<&'a File>) {

@@ -5,6 +5,7 @@ use super::symbols::Symbols;
 use super::tokens::{Tokens, is_quoted, is_word, unescape};
 use super::wire::Place;
 use crate::DEPTH_MAX;
+use crate::avro::numbers::double;
 use ringlog_base::{Order as _, SortedMap};
 
 /// Reads `name = value`, also as a statement.
@@ -175,7 +176,7 @@ fn normal_entries(
 
 fn normal_number(word: &str) -> Option<String> {
     let integer = integer(word).map(|it| it.to_string());
-    integer.or_else(|| float(word).filter(|it| it.is_finite()).map(|it| format!("{it:?}")))
+    integer.or_else(|| float(word).filter(|it| it.is_finite()).map(double))
 }
 
 pub(super) fn integer(word: &str) -> Option<i128> {

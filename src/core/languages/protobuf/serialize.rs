@@ -8,7 +8,16 @@ use super::wire::{Place, Writer, number};
 use prost_types::field_descriptor_proto::{Label, Type};
 use ringlog_base::SortedSet;
 
-pub(super) fn descriptor(file: &File, symbols: &Symbols) -> Vec<u8> {
+/// Where the hidden messages of maps and groups stand among the nested ones, which decides what message indexes mean.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hidden {
+    /// As in a compiled schema.
+    InPlace,
+    /// As in Confluent's descriptors, so that the indexes count like the text.
+    Last,
+}
+
+pub(super) fn descriptor(file: &File, symbols: &Symbols, hidden: Hidden) -> Vec<u8> {
     let mut out = named(&file.name);
     if !file.top.name.is_empty() {
         out.text(2, &file.top.name);
@@ -21,7 +30,13 @@ pub(super) fn descriptor(file: &File, symbols: &Symbols) -> Vec<u8> {
             Import::Weak => out.number(11, index),
         }
     }
-    members(&mut out, symbols, &file.top, [number::FILE_MESSAGE, number::FILE_ENUM, number::FILE_EXTENSION]);
+    members(
+        &mut out,
+        symbols,
+        &file.top,
+        hidden,
+        [number::FILE_MESSAGE, number::FILE_ENUM, number::FILE_EXTENSION],
+    );
     for it in &file.services {
         out.bytes(number::FILE_SERVICE, &service(symbols, it).0);
     }
@@ -45,14 +60,20 @@ fn options(out: &mut Writer, symbols: &Symbols, place: Place, settings: &[Settin
     }
 }
 
-fn members(out: &mut Writer, symbols: &Symbols, outer: &Definition, [messages, enums, extensions]: [i32; 3]) {
-    // The hidden messages are last, so that message indexes mean the same as in the text.
-    let (written, others): (Vec<_>, Vec<_>) = outer.nested.iter().partition(|it| it.is_written_message());
-    for definition in written.into_iter().chain(others) {
+fn members(
+    out: &mut Writer,
+    symbols: &Symbols,
+    outer: &Definition,
+    hidden: Hidden,
+    [messages, enums, extensions]: [i32; 3],
+) {
+    let (first, last): (Vec<_>, Vec<_>) =
+        outer.nested.iter().partition(|it| hidden == Hidden::InPlace || it.is_written_message());
+    for definition in first.into_iter().chain(last) {
         if definition.role == Role::Enum {
             out.bytes(enums, &enumeration(symbols, definition).0);
         } else {
-            out.bytes(messages, &message(symbols, definition).0);
+            out.bytes(messages, &message(symbols, definition, hidden).0);
         }
     }
     for (name, fields) in &outer.extends {
@@ -65,7 +86,7 @@ fn members(out: &mut Writer, symbols: &Symbols, outer: &Definition, [messages, e
     }
 }
 
-fn message(symbols: &Symbols, this: &Definition) -> Writer {
+fn message(symbols: &Symbols, this: &Definition, hidden: Hidden) -> Writer {
     let mut out = named(&this.name);
     let used = SortedSet::from_iter(this.fields.list.iter().filter_map(|it| it.oneof));
     // The written oneofs come first in the model too, so they keep their indexes.
@@ -98,6 +119,7 @@ fn message(symbols: &Symbols, this: &Definition) -> Writer {
         &mut out,
         symbols,
         this,
+        hidden,
         [number::MESSAGE_NESTED, number::MESSAGE_ENUM, number::MESSAGE_EXTENSION],
     );
     for (spans, settings) in &this.extension_ranges {

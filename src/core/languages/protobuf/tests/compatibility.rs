@@ -1,5 +1,5 @@
 use super::*;
-use crate::Severity;
+use crate::{Answer, Question, Severity, answer};
 
 /// The rules that a reader breaks. Warnings are in lower case.
 fn rules(reader: &Protobuf, writer: &Protobuf) -> String {
@@ -47,6 +47,7 @@ fn fields_are_matched_by_number() {
                 &format!("MESSAGE_REMOVED {scalar}"),
             ],
             ["reserved 1 to 9, 2;", "bool a = 5;", "reserved_number_used", ""],
+            ["bool a = 1;", "reserved 1; bytes a = 2;", "", "reserved_number_used"],
             ["bool a = 1; bool b = 2;", "bool a = 2;", "number_changed", "number_changed"],
             ["enum F { Y = 0; Z = 1; }", "enum F { Z = 0; }", "number_changed", "number_changed"],
         ],
@@ -111,4 +112,12 @@ fn many_warnings_hide_no_refusal() {
     };
     let findings = Protobuf::compare(&with(1, "bool"), &with(2, "bytes"));
     assert_eq!((findings.len(), findings[0].severity), (51, Severity::Incompatible));
+}
+
+#[test]
+fn a_field_that_is_removed_and_reserved_gets_no_warning() {
+    let [old, new] =
+        ["message M { optional bool a = 1; }", "message M { reserved 1; }"].map(|text| source(&[text]));
+    let compared = answer(Question::Compare { new, old, backward: true, forward: true });
+    assert_eq!(compared, Answer::Compared { backward: Vec::new(), forward: Vec::new() });
 }

@@ -8,9 +8,13 @@ use crate::{Form, Language as _, Source};
 use ringlog_registry::SchemaType;
 
 /// The references are named `0.proto`, `1.proto` and so on.
-fn try_parse(texts: &[&str], is_new: bool) -> Result<Protobuf, String> {
+fn source(texts: &[&str]) -> Source {
     let files = texts.iter().enumerate().map(|(index, text)| (format!("{index}.proto"), (*text).to_owned()));
-    Protobuf::parse(&Source { schema_type: SchemaType::Protobuf, files: files.collect() }, is_new)
+    Source { schema_type: SchemaType::Protobuf, files: files.collect() }
+}
+
+fn try_parse(texts: &[&str], is_new: bool) -> Result<Protobuf, String> {
+    Protobuf::parse(&source(texts), is_new)
 }
 
 fn parse(text: &str) -> Protobuf {

@@ -68,7 +68,6 @@ fn the_indexes_choose_the_type_with_or_without_hidden_messages() {
     let schema = parse(&proto3(
         "message A { int32 n = 1; } message B { map<bool, bool> m = 1; message C { string s = 1; } message D { bool b = 1; } }",
     ));
-    assert_eq!(schema.message_names(), ["p.A", "p.B", "p.B.MEntry", "p.B.C", "p.B.D"]);
     let (number, text) = (&b"\x08\x01"[..], &b"\x0a\x01a"[..]);
     for (indexes, payload) in [
         (&[0][..], number),
