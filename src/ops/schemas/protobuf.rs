@@ -1,37 +1,20 @@
 //! Protobuf as its standard JSON, but with the field names of the schema, and with the fields that have their default.
 
 use crate::child::{Failure, JsonText};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::decode_varint;
-use prost_reflect::prost_types::{
-    DescriptorProto, EnumDescriptorProto, FileDescriptorProto, UninterpretedOption,
-};
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage as _, SerializeOptions,
     Value,
 };
 use ringlog_base::SortedSet;
-
-/// Confluent's registry has files under these paths built in, so its serializers don't register them as references.
-/// `DescriptorPool::global` has those of `google/protobuf`.
-const BUILT_IN: [(&str, &str); 2] = [
-    ("google/type/", include_str!("google_type.proto")),
-    (
-        "confluent/type/",
-        "syntax = 'proto3'; package confluent.type;
-        message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
-    ),
-];
+use ringlog_languages::{Language as _, Protobuf, Source};
+use ringlog_registry::SchemaType;
 
 /// Stands in for the content of an `Any` whose type the schema doesn't have, which would otherwise fail the record.
 const UNKNOWN_TYPE: &str = "ringlog.UnknownType";
 const UNKNOWN_TYPE_FILE: &str =
     "syntax = 'proto3'; package ringlog; message UnknownType { string type_url = 1; bytes value = 2; }";
-
-/// The name of the schema's own file.
-const ROOT_FILE: &str = "(schema)";
 
 /// Limits the recursion of `prepare`.
 const DEPTH_MAX: usize = 100;
@@ -40,17 +23,16 @@ pub(crate) struct ProtobufSchema(FileDescriptor);
 
 impl ProtobufSchema {
     pub(crate) fn new(files: &[(String, String)]) -> Result<Self, Failure> {
+        let files = [&[(UNKNOWN_TYPE.to_owned(), UNKNOWN_TYPE_FILE.to_owned())], files].concat();
+        let schema = Protobuf::parse(&Source { schema_type: SchemaType::Protobuf, files }, false)?;
+        // The library has the files of `google/protobuf` already.
         let mut pool = DescriptorPool::global();
-        pool.add_file_descriptor_proto(parse("(unknown type)", UNKNOWN_TYPE_FILE)?)?;
-        for (name, text) in files {
-            let name = if name.is_empty() { ROOT_FILE } else { name };
+        for (name, descriptor) in schema.descriptors() {
             if pool.get_file_by_name(name).is_none() {
-                let file = parse(name, text)?;
-                resolve_imports(&file, &mut pool)?;
-                pool.add_file_descriptor_proto(file)?;
+                pool.decode_file_descriptor_proto(&descriptor[..])?;
             }
         }
-        Ok(ProtobufSchema(pool.get_file_by_name(ROOT_FILE).ok_or("it is empty")?))
+        Ok(ProtobufSchema(pool.get_file_by_name(Protobuf::OWN_FILE).ok_or("it is empty")?))
     }
 
     /// Returns a note if the message has fields that the schema lacks.
@@ -98,69 +80,6 @@ impl ProtobufSchema {
 fn nested_type(outer: &MessageDescriptor, index: usize) -> Option<MessageDescriptor> {
     let counted = outer.child_messages().nth(index).filter(|it| !it.is_map_entry());
     counted.or_else(|| outer.child_messages().filter(|it| !it.is_map_entry()).nth(index))
-}
-
-/// Some registries return a schema in the form in which a serializer has registered it: as a descriptor in base64.
-fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, Failure> {
-    let mut file = match STANDARD.decode(text) {
-        Ok(bytes) => FileDescriptorProto::decode(&bytes[..])?,
-        Err(_) => protox_parse::parse(name, text)?,
-    };
-    if !["", "proto2", "proto3"].contains(&file.syntax()) {
-        return Err("only proto2 and proto3 are supported".into());
-    }
-    // Options don't matter for reading, and may be defined in files that only the registry has.
-    (file.name, file.options, file.source_code_info) = (Some(name.to_owned()), None, None);
-    file.service.clear();
-    file.extension.iter_mut().for_each(|field| field.options = None);
-    file.enum_type.iter_mut().for_each(drop_enum_options);
-    file.message_type.iter_mut().for_each(drop_message_options);
-    Ok(file)
-}
-
-fn is_named(option: &UninterpretedOption, name: &str) -> bool {
-    matches!(&option.name[..], [part] if part.name_part == name && !part.is_extension)
-}
-
-fn drop_message_options(message: &mut DescriptorProto) {
-    if let Some(options) = &mut message.options {
-        options.uninterpreted_option.retain(|option| is_named(option, "map_entry"));
-    }
-    for options in message.field.iter_mut().chain(&mut message.extension).flat_map(|field| &mut field.options)
-    {
-        options.uninterpreted_option.clear();
-    }
-    message.oneof_decl.iter_mut().for_each(|oneof| oneof.options = None);
-    message.extension_range.iter_mut().for_each(|range| range.options = None);
-    message.enum_type.iter_mut().for_each(drop_enum_options);
-    message.nested_type.iter_mut().for_each(drop_message_options);
-}
-
-fn drop_enum_options(enumeration: &mut EnumDescriptorProto) {
-    if let Some(options) = &mut enumeration.options {
-        options.uninterpreted_option.retain(|option| is_named(option, "allow_alias"));
-    }
-    enumeration.value.iter_mut().for_each(|value| value.options = None);
-}
-
-/// Adds a file for each import that isn't a reference. The file has the built-in types, or nothing: most of these
-/// imports are only for options. If a type is missing, the library names it.
-fn resolve_imports(file: &FileDescriptorProto, pool: &mut DescriptorPool) -> Result<(), Failure> {
-    for import in &file.dependency {
-        if pool.get_file_by_name(import).is_some() {
-            continue;
-        }
-        let mut stand_in = FileDescriptorProto { name: Some(import.clone()), ..Default::default() };
-        if let Some((folder, text)) = BUILT_IN.iter().find(|(folder, _)| import.starts_with(folder)) {
-            // The file `google/type/day_of_week.proto` or `dayofweek.proto` has the type `DayOfWeek`.
-            let stem = import[folder.len()..].trim_end_matches(".proto").replace('_', "");
-            stand_in = parse(import, text)?;
-            stand_in.message_type.retain(|it| it.name().eq_ignore_ascii_case(&stem));
-            stand_in.enum_type.retain(|it| it.name().eq_ignore_ascii_case(&stem));
-        }
-        pool.add_file_descriptor_proto(stand_in)?;
-    }
-    Ok(())
 }
 
 /// Collects the fields that the schema lacks, and gives each `Any` a type that can be written as JSON.
