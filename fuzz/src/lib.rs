@@ -58,5 +58,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("avro_schema", schemas::avro_schema, 1024, 256 << 10),
     target("avro_payload", schemas::avro_payload, 1024, 256 << 10),
     target("json_schema", schemas::json_schema, 1024, 1 << 20),
+    target("protobuf_schema", schemas::protobuf_schema, 1024, 512 << 10),
+    target("protobuf_payload", schemas::protobuf_payload, 1024, 512 << 10),
     target("config", disk::config, 256, 256 << 10),
 ];

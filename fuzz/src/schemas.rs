@@ -1,6 +1,6 @@
 //! Schemas that clients register, and payloads that they produce.
 
-use ringlog_languages::{Avro, Form, JsonSchema, Language, Source};
+use ringlog_languages::{Avro, Form, JsonSchema, Language, Protobuf, Source};
 use ringlog_registry::SchemaType;
 
 fn parse<L: Language>(schema_type: SchemaType, texts: &[&[u8]], is_new: bool) -> Option<L> {
@@ -71,4 +71,36 @@ pub(super) fn json_schema_seeds() -> Vec<Vec<u8>> {
     let modern = JSON_ORDER.replacen('{', r#"{"$schema":"draft/2020-12","#, 1).replace("state", "step");
     let users = [JSON_ORDER, r#"{"allOf":[{"$ref":"other"},{"minProperties":1}]}"#, &modern];
     users.map(|text| format!("{JSON_ORDER}\0{text}").into_bytes()).into()
+}
+
+pub fn protobuf_schema(data: &[u8]) {
+    language::<Protobuf>(SchemaType::Protobuf, data);
+}
+
+/// A schema, and a payload that begins with its message indexes.
+pub fn protobuf_payload(data: &[u8]) {
+    let (text, payload) = halves(data);
+    for text in [text, PROTOBUF_ORDER.as_bytes()] {
+        _ = parse::<Protobuf>(SchemaType::Protobuf, &[text], false)
+            .map(|schema| schema.shape().check(&[], payload));
+    }
+}
+
+const PROTOBUF_ORDER: &str = r#"package shop; import public "other"; option (a).b = { c: [-1.5, "\303"] };
+message Order { required int64 id = 1 [default = 0x7]; map<string, Order> parts = 2; repeated float rates = 3;
+oneof o { group G = 4 { optional E e = 1; } } reserved 7 to 9; extensions 10; enum E { A = 0; } }
+extend Order { optional google.type.Date due = 10 [(confluent.field_meta).tags = "x"]; }
+service S { rpc Get (stream Order) returns (Order); }"#;
+
+pub(super) fn protobuf_schema_seeds() -> Vec<Vec<u8>> {
+    let order =
+        parse::<Protobuf>(SchemaType::Protobuf, &[PROTOBUF_ORDER.as_bytes()], true).expect("a schema");
+    let user = "syntax = 'proto3'; import 'other'; message M { optional shop.Order order = 1; }";
+    let seeds = [format!("{PROTOBUF_ORDER}\0{user}"), format!("{}\0{user}", order.print(Form::Serialized))];
+    seeds.map(String::into_bytes).into()
+}
+
+pub(super) fn protobuf_payload_seeds() -> Vec<Vec<u8>> {
+    let order = b"\0\0\x08\x81\x01\x12\x07\x0a\x01k\x12\x02\x08\x01\x1a\x041234\x23\x08\x01\x24";
+    vec![[&b"syntax = 'proto3'; message M { map<string, M> m = 2; }"[..], order].concat(), order.to_vec()]
 }

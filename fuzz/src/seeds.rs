@@ -92,6 +92,8 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
         "avro_schema" => super::schemas::avro_schema_seeds(),
         "avro_payload" => super::schemas::avro_payload_seeds(),
         "json_schema" => super::schemas::json_schema_seeds(),
+        "protobuf_schema" => super::schemas::protobuf_schema_seeds(),
+        "protobuf_payload" => super::schemas::protobuf_payload_seeds(),
         "config" => {
             let profiles = PROFILES.iter().map(|(_, text)| text.as_bytes().to_vec());
             profiles.chain([sample().into_bytes(), b"[num]\npartitions = 3\n".to_vec()]).collect()

@@ -124,6 +124,16 @@ fn peer_survives() {
 }
 
 #[test]
+fn protobuf_payload_survives() {
+    run_target("protobuf_payload");
+}
+
+#[test]
+fn protobuf_schema_survives() {
+    run_target("protobuf_schema");
+}
+
+#[test]
 fn record_survives() {
     run_target("record");
 }
