@@ -215,6 +215,10 @@ impl<'a> Comparison<'a> {
     fn add(&mut self, fit: Fit, cause: Cause) -> &mut Fault<'a> {
         self.steps += 1;
         let pair = &mut self.pairs[self.current];
+        if pair.faults.is_empty() {
+            // Most pairs have one fault, and there may be 200,000 pairs.
+            pair.faults.reserve_exact(1);
+        }
         pair.faults.push(pair.fault(fit, cause));
         let last = pair.faults.len() - 1;
         &mut pair.faults[last]

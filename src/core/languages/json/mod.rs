@@ -25,7 +25,9 @@ use crate::tree::Tree;
 use model::Graph;
 
 pub struct JsonSchema {
-    tree: Tree,
+    /// The tree would take ten times the memory.
+    stored: String,
+    title: Option<String>,
     graph: Graph,
 }
 
@@ -43,19 +45,22 @@ impl Language for JsonSchema {
             return Err(flaw);
         }
         let (_, tree) = files.pop().ok_or("the schema has no text")?;
-        Ok(JsonSchema { tree, graph })
+        let title = tree.get("title").and_then(Tree::as_text).map(str::to_owned);
+        Ok(JsonSchema { stored: tree.to_string(), title, graph })
     }
 
     fn print(&self, form: Form) -> String {
         match form {
-            Form::Normalized => self.tree.clone().sorted().to_string(),
-            Form::Stored | Form::Likeness | Form::Resolved | Form::Serialized => self.tree.to_string(),
+            Form::Normalized => {
+                Tree::parse(&self.stored, false).expect("a printed tree parses").sorted().to_string()
+            }
+            Form::Stored | Form::Likeness | Form::Resolved | Form::Serialized => self.stored.clone(),
         }
     }
 
     fn compare(reader: &Self, writer: &Self) -> Vec<Finding> {
         let pairs = comparison::compare(reader.graph.root(), writer.graph.root());
-        let title = [reader, writer].iter().find_map(|schema| schema.tree.get("title")?.as_text());
+        let title = reader.title.as_deref().or(writer.title.as_deref());
         explain::findings(&pairs, title.unwrap_or("$"))
     }
 }
