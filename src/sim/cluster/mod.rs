@@ -49,6 +49,8 @@ mod replicated;
 mod returning;
 mod router;
 #[cfg(feature = "slow-tests")]
+mod schemas;
+#[cfg(feature = "slow-tests")]
 mod several_disks;
 #[cfg(feature = "slow-tests")]
 mod shares;

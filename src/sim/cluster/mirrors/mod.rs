@@ -7,6 +7,7 @@
 //! | `coverage` | topics and groups that are left out |
 //! | `failovers` | what a failover checks and mends before it allows writes |
 //! | `queues` | share groups and the settings of groups |
+//! | `schemas` | the schema registry |
 //! | `reversals` | clusters that swap their roles again and again |
 //! | `histories` | sources that change their history |
 //! | `backlogs` | old records, which must not count as new |
@@ -23,6 +24,7 @@ pub(super) mod moves;
 mod queues;
 mod quiet;
 mod reversals;
+mod schemas;
 mod tiered;
 mod workload;
 

@@ -13,6 +13,7 @@
 //! | `losses` | stores that lack objects, and takeovers that are undone |
 //! | `reuploads` | stores that lose what the disks still have |
 //! | `positions` | groups whose results are uploaded later than their positions |
+//! | `schemas` | the schema registry in a backup |
 //! | `upkeep` | the erasure of deleted records, and the cost of quiet partitions |
 
 mod ledger;
@@ -23,6 +24,7 @@ pub(super) mod restore;
 mod reuploads;
 mod runs;
 mod scenarios;
+mod schemas;
 mod slow_reads;
 mod upkeep;
 mod watch;
