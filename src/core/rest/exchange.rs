@@ -24,6 +24,8 @@ pub struct Exchange {
     inquiries: Option<Box<Inquiries>>,
     /// The change that awaits its decision.
     change: Option<Change>,
+    /// The response if the broker can't catch up.
+    unconfirmed: Option<Response>,
 }
 
 impl Exchange {
@@ -38,6 +40,7 @@ impl Exchange {
             proposals: 0,
             inquiries: None,
             change: None,
+            unconfirmed: None,
         }
     }
 
@@ -59,6 +62,9 @@ impl Exchange {
                         return Effect::Respond(response);
                     }
                 } else if let Err(refusal) = result {
+                    if let Some(response) = self.unconfirmed.take() {
+                        return Effect::Respond(response);
+                    }
                     let why = if let Refusal::Unavailable(why) = &refusal { why } else { "" };
                     return unavailable(format!("This broker may lack the newest schemas. {why}").trim_end());
                 }
@@ -91,6 +97,10 @@ impl Exchange {
             match call.route(self.method) {
                 Err(Stop::Ask(inquiries)) => self.inquiries = Some(inquiries),
                 Err(Stop::CatchUp) => return Effect::CatchUp,
+                Err(Stop::Confirm(response)) => {
+                    self.unconfirmed = Some(response);
+                    return Effect::CatchUp;
+                }
                 // These errors may be due to a change that hasn't arrived here yet.
                 Err(Stop::Fail(Response { status: 404 | 409 | 422, .. })) if !self.is_fresh => {
                     return Effect::CatchUp;

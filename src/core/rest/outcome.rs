@@ -28,6 +28,8 @@ pub(crate) type Report = Box<dyn FnOnce(&Registry, &mut Value) -> Option<String>
 pub(crate) enum Stop {
     Fail(Response),
     CatchUp,
+    /// Catch up and decide again. If the broker can't, this response will do.
+    Confirm(Response),
     Ask(Box<Inquiries>),
 }
 

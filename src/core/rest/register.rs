@@ -3,8 +3,8 @@
 use crate::call::{Call, action, check_subject, enclosing};
 use crate::contract::hash;
 use crate::lookup::Candidate;
-use crate::outcome::{Change, Code, Decided, Object, Outcome};
-use crate::protocol::Access;
+use crate::outcome::{Change, Code, Decided, Object, Outcome, Stop};
+use crate::protocol::{Access, Response};
 use ringlog_registry::{Mode, Name, Schema, SchemaKey, SchemaType, Step, Version, context_of, qualify};
 use serde_json::json;
 use std::sync::Arc;
@@ -28,14 +28,10 @@ impl Call<'_> {
         versions
             .retain(|it| (number == 0 || it.number == number) && new.sent.id.is_none_or(|id| id == it.id));
         if let Some(version) = self.find(&new, &versions, true)? {
-            // The version may have been deleted already.
-            self.fresh()?;
-            return Ok(Outcome::ok(answer(
-                version,
-                self.schema_of(&subject, version),
-                &new.sent.schema,
-                &[],
-            )));
+            let body = answer(version, self.schema_of(&subject, version), &new.sent.schema, &[]);
+            let response = Response { status: 200, body, audit: None };
+            // The version may have been deleted a moment ago. But producers register at each start, also without a controller.
+            return if self.is_fresh { Ok(Outcome::Respond(response)) } else { Err(Stop::Confirm(response)) };
         }
         self.require_writable(&subject)?;
         if is_import || new.sent.id.is_some() {

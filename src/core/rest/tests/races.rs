@@ -46,6 +46,15 @@ fn a_lagging_broker_neither_accepts_nor_refuses_wrongly() {
 }
 
 #[test]
+fn a_producer_with_a_known_schema_starts_without_a_controller() {
+    let mut cluster = Cluster::default();
+    cluster.register("s", record("R", &[]));
+    cluster.is_cut_off = true;
+    assert_eq!(cluster.register("s", record("R", &[])), [1, 1]);
+    cluster.fails(REGISTER, record("R", &["a"]), 50301);
+}
+
+#[test]
 fn a_stale_proposal_is_decided_again_without_repeating_a_question() {
     let mut cluster = Cluster::default();
     cluster.ok("PUT /config", json!({"compatibility": "FULL_TRANSITIVE"}));
