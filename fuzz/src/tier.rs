@@ -51,7 +51,7 @@ pub(super) fn seeds(batch: &Bytes) -> Vec<Vec<u8>> {
     let PriorState { mut producers, mut epochs } = PriorState::default();
     producers.apply(&BatchMeta::read(batch).expect("the batch is valid"), 0, 0);
     epochs.assign(LeaderEpoch(1), 0);
-    let state = encode_prior_state(&producers, &epochs, 3);
+    let state = encode_prior_state(&producers, 2, &epochs, 3);
     let manifest = |blocks| {
         let (mut manifest, location) = (Manifest::default(), Location::default());
         for start in 0..blocks {

@@ -106,7 +106,9 @@ pub async fn read_prior_state(
             }
         }
     }
-    Ok(PriorState { epochs: own.epochs, ..replay.finish(end).0 })
+    let mut producers = replay.finish(end).0.producers;
+    producers.note_sparse_below(own.producers.dense_from());
+    Ok(PriorState { producers, ..own })
 }
 
 /// Reads an object from the start of one blob to the end of another.

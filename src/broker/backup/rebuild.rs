@@ -344,7 +344,11 @@ impl ObjectWriter<'_> {
                 .insert(self.put_block(block, copy, |it| it.tier = Some(rebuilt.head.start..start)).await?);
         }
         self.put_pages(&mut manifest.index).await?;
-        let state = encode_prior_state(&state.producers, &state.epochs, end);
+        // The state may be a leader's, which knows neither the store's gaps nor the added markers.
+        let gaps_end =
+            rebuilt.cover.parts.iter().rfind(|it| it.block.is_none()).map_or(0, |it| it.offsets.end);
+        let dense_from = if added.is_empty() { state.producers.dense_from().max(gaps_end) } else { end };
+        let state = encode_prior_state(&state.producers, dense_from, &state.epochs, end);
         let at = self.put(vec![manifest.encode(&state), state]).await?;
         Ok(TierHead { last_epoch, ..manifest.head(at, rebuilt.head) })
     }

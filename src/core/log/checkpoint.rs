@@ -41,7 +41,7 @@ const TAG_PRODUCERS: u32 = 8;
 const TAG_SEGMENT: u32 = 9;
 const TAG_COVERED: u32 = 10;
 const TAG_PARTITION: u32 = 11;
-/// Follows `TAG_PRODUCERS`, if that doesn't tell where the last marker or gap is.
+/// The offset after the last marker or gap. It follows `TAG_PRODUCERS`. Without it, they may lie anywhere below `durable`.
 const TAG_DENSE_FROM: u32 = 20;
 
 /// The tags within a segment's field.
@@ -203,9 +203,7 @@ impl Checkpoint {
         self.producers.encode(&mut w);
         self.producers.encode_undo_log(&mut w);
         put_field(&mut body, TAG_PRODUCERS, |bytes| *bytes = w.into_pieces().concat());
-        if let Some(offset) = self.producers.unencoded_dense_from() {
-            put_field(&mut body, TAG_DENSE_FROM, |bytes| put_signed(bytes, offset));
-        }
+        put_field(&mut body, TAG_DENSE_FROM, |bytes| put_signed(bytes, self.producers.dense_from()));
         self.segments.iter().for_each(|it| put_field(&mut body, TAG_SEGMENT, |bytes| it.encode(bytes)));
         framed(MAGIC, &body)
     }
@@ -234,7 +232,7 @@ impl Checkpoint {
                     it.producers = ProducerStates::decode(r)?;
                     it.producers.decode_undo_log(r)?;
                 }
-                TAG_DENSE_FROM => it.producers.note_sparse_below(read_signed(r)?),
+                TAG_DENSE_FROM => it.producers.note_dense_from(read_signed(r)?),
                 TAG_COVERED => {
                     let chain = ChainId::decode(r)?;
                     it.covered.push(Address::decode_in_chain(r, chain)?);
@@ -244,6 +242,7 @@ impl Checkpoint {
             }
             Ok(())
         })?;
+        it.producers.note_dense_from(it.durable);
         if owner == Some(key) { Ok(it) } else { Err(DecodeError::Value) }
     }
 }
@@ -358,6 +357,22 @@ mod tests {
         assert_eq!(Checkpoint::decode(checkpoint().encode(other).into(), KEY), Err(DecodeError::Value));
         let receipt = checkpoint().receipt();
         assert_eq!(Receipt::parse(&receipt.file_name(KEY)), Some((KEY, receipt)));
+    }
+
+    #[test]
+    fn only_a_checkpoint_that_says_so_makes_its_offsets_dense() {
+        let dense_from =
+            |body: &[u8]| Checkpoint::decode(framed(MAGIC, body).into(), KEY).unwrap().producers.dense_from();
+        let mut body =
+            Checkpoint { segments: Vec::new(), ..checkpoint() }.encode(KEY).split_off(codec::FRAME_BYTES);
+        assert_eq!(dense_from(&body), 0);
+        // Release 0.4.0 doesn't write the field.
+        let mut field = Vec::new();
+        put_field(&mut field, TAG_DENSE_FROM, |bytes| put_signed(bytes, 0));
+        assert_eq!(body.split_off(body.len() - field.len()), field);
+        assert_eq!(dense_from(&body), 9);
+        let unknown = Checkpoint { producers: ProducerStates::unknown(), ..checkpoint() };
+        assert_eq!(dense_from(&unknown.encode(KEY)[codec::FRAME_BYTES..]), 9);
     }
 
     #[test]

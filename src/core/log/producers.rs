@@ -145,6 +145,7 @@ pub struct ProducerStates {
     /// The number of undo records made for displaced batches since old undo records were last dropped.
     displacements: usize,
     /// No marker and no copied gap lies at or after this offset. Unlike `Producer::marker`, it outlives the producers.
+    /// It is `Offset::MAX` while nothing is known, until `note_dense_from` names the log's end.
     dense_from: Offset,
 }
 
@@ -377,7 +378,7 @@ impl ProducerStates {
         }
         let open = self.producers.values().filter_map(|producer| producer.open).collect();
         self.transactions.truncate_end(offset, open);
-        self.dense_from = self.dense_from.min(offset);
+        self.note_dense_from(offset);
     }
 
     /// The transactions in the partition.
@@ -395,6 +396,11 @@ impl ProducerStates {
     /// Notes that below `end`, not every offset holds a record: there may be transaction markers or gaps.
     pub fn note_sparse_below(&mut self, end: Offset) {
         self.dense_from = self.dense_from.max(end);
+    }
+
+    /// Notes that no marker and no gap lies at or after `start`.
+    pub fn note_dense_from(&mut self, start: Offset) {
+        self.dense_from = self.dense_from.min(start);
     }
 
     /// Removes state about records below the new log start offset.

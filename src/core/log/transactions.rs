@@ -85,10 +85,6 @@ impl Transactions {
         within.filter(move |aborted| aborted.first_offset < upto)
     }
 
-    pub(super) fn last_aborted(&self) -> Option<&AbortedTxn> {
-        self.aborted.last()
-    }
-
     /// The memory of the list of aborted transactions. An entry is kept as long as its records are in the log.
     #[must_use]
     pub fn aborted_bytes(&self) -> usize {

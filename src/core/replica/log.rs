@@ -228,6 +228,7 @@ impl ReplicaLog {
     pub(crate) fn set_prior_state(&mut self, PriorState { producers, epochs }: PriorState) {
         assert_eq!(self.start, self.end, "only an empty log takes another state");
         (self.producers, self.epochs) = (producers, epochs);
+        self.producers.note_dense_from(self.end);
     }
 
     pub(crate) fn set_writer(&mut self, writer: Writer) {

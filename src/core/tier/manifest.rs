@@ -161,6 +161,7 @@ impl Manifest {
         before: Option<&TierHead>,
         new_bytes: u64,
         producers: &ProducerStates,
+        dense_from: Offset,
         epochs: &EpochCache,
     ) -> Bytes {
         let (start, end) =
@@ -182,8 +183,8 @@ impl Manifest {
             producers.count() > FEW_PRODUCERS && is_near && start <= it.end
         });
         match self.earlier_state {
-            Some(_) => encode_prior_state(&ProducerStates::default(), epochs, end),
-            None => encode_prior_state(producers, epochs, end),
+            Some(_) => encode_prior_state(&ProducerStates::default(), dense_from, epochs, end),
+            None => encode_prior_state(producers, dense_from, epochs, end),
         }
     }
 
@@ -271,9 +272,15 @@ impl Manifest {
     }
 }
 
-/// Encodes what a log that begins at `end` has to know of the records before it.
+/// Encodes what a log that begins at `end` has to know of the records before it. From `dense_from` on, they have no
+/// marker and no gap.
 #[must_use]
-pub fn encode_prior_state(producers: &ProducerStates, epochs: &EpochCache, end: Offset) -> Bytes {
+pub fn encode_prior_state(
+    producers: &ProducerStates,
+    dense_from: Offset,
+    epochs: &EpochCache,
+    end: Offset,
+) -> Bytes {
     let epochs = &epochs.entries()[..epochs.entries().partition_point(|(_, start)| *start < end)];
     let bytes = encode(STATE_MAGIC, |w| {
         producers.settled_below(end, PRODUCERS_MAX).encode(w);
@@ -281,6 +288,7 @@ pub fn encode_prior_state(producers: &ProducerStates, epochs: &EpochCache, end: 
             w.i32(epoch.0);
             w.i64(*start);
         });
+        w.i64(dense_from.min(end));
     });
     bytes.into()
 }
@@ -292,6 +300,10 @@ pub fn decode_prior_state(bytes: Bytes) -> Decoded<PriorState> {
     let mut state = PriorState { producers: ProducerStates::decode(r)?, epochs: EpochCache::default() };
     for (epoch, start) in read_list(r, |r| Ok((LeaderEpoch(r.i32()?), r.i64()?)))? {
         state.epochs.assign(epoch, start);
+    }
+    // Release 0.4.0 neither writes nor reads the rest.
+    if r.remaining() > 0 {
+        state.producers.note_dense_from(r.i64()?);
     }
     Ok(state)
 }
@@ -325,12 +337,22 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_new_replica_takes_no_offset_for_dense_unless_the_state_says_so() {
+        let PriorState { producers, epochs } = PriorState::default();
+        let encoded = |dense_from| encode_prior_state(&producers, dense_from, &epochs, 9);
+        let dense_from = |bytes| decode_prior_state(bytes).unwrap().producers.dense_from();
+        assert_eq!([0, 5, 20].map(encoded).map(dense_from), [0, 5, 9]);
+        let of_0_4_0 = encoded(0).slice(..encoded(0).len() - size_of::<Offset>());
+        assert_eq!(dense_from(of_0_4_0), Offset::MAX);
+    }
+
+    #[test]
     fn a_new_replica_knows_the_retries_of_uploaded_batches_and_nothing_of_later_ones() {
         let metas = [batch(1, 0, 0), batch(1, 1, 1), batch(2, 0, 2)].map(|it| BatchMeta::read(&it).unwrap());
         let PriorState { mut producers, mut epochs } = PriorState::default();
         metas.iter().for_each(|meta| producers.apply(meta, meta.base_offset, 0));
         [(3, 0), (4, 1)].into_iter().for_each(|(epoch, start)| epochs.assign(LeaderEpoch(epoch), start));
-        let state = decode_prior_state(encode_prior_state(&producers, &epochs, 1)).unwrap();
+        let state = decode_prior_state(encode_prior_state(&producers, 0, &epochs, 1)).unwrap();
         assert_eq!(
             metas.map(|meta| state.producers.check(&meta) == AppendDecision::Append),
             [false, true, true]

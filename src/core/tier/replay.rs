@@ -52,12 +52,17 @@ pub struct Replay {
 impl Replay {
     /// Takes the batches of a block that have some offsets.
     pub fn read(&mut self, block: &Block, offsets: Range<Offset>, now_ms: i64) {
+        let mut next = offsets.start;
         for (meta, batch) in
             block.batches_from(offsets.start).take_while(|(meta, _)| meta.base_offset < offsets.end)
         {
             let (producer, marker) =
                 (meta.producer_id, meta.is_control().then(|| EndMarker::read(batch)).flatten());
             self.state.epochs.assign(meta.leader_epoch, meta.base_offset);
+            if meta.lacks_records_from(next) {
+                self.state.producers.note_sparse_below(meta.last_offset() + 1);
+            }
+            next = meta.last_offset() + 1;
             match marker {
                 Some(marker) => self.state.producers.apply_marker(&meta, marker, meta.base_offset, now_ms),
                 None => self.state.producers.apply(&meta, meta.base_offset, now_ms),
@@ -76,6 +81,9 @@ impl Replay {
                 self.open.insert(producer, (transaction, meta.base_offset));
             }
         }
+        if next < offsets.end {
+            self.state.producers.note_sparse_below(offsets.end);
+        }
         self.state.producers.finalize_below(offsets.end);
         self.state.producers.truncate_start(offsets.end);
     }
@@ -84,13 +92,13 @@ impl Replay {
     pub fn lose(&mut self, offsets: Range<Offset>) {
         let epoch = self.state.epochs.entries().last().map_or(LeaderEpoch(0), |(epoch, _)| *epoch);
         self.gaps.push(Gap { offsets, epoch, ended: Vec::new() });
-        self.state.producers = ProducerStates::default();
+        self.state.producers = ProducerStates::unknown();
     }
 
     /// Passes a block without reading it.
     pub fn skip(&mut self) {
         std::mem::take(&mut self.open).into_values().for_each(|it| self.end_in_gap(it));
-        self.state.producers = ProducerStates::default();
+        self.state.producers = ProducerStates::unknown();
     }
 
     /// Goes on with what a manifest says of the offsets below `end`.
@@ -122,6 +130,20 @@ mod tests {
     use crate::Aborted;
     use crate::block::tests::KEY;
     use crate::manifest::tests::batch;
+
+    #[test]
+    fn offsets_that_were_skipped_lost_or_compacted_are_not_dense() {
+        let dense_from = |offsets: &[Offset], after: fn(&mut Replay)| {
+            let (mut replay, batches) =
+                (Replay::default(), Vec::from_iter(offsets.iter().map(|it| batch(*it, 0, *it))));
+            replay.read(&Block::new(KEY, 0..3, &[], &batches).0, 0..3, 0);
+            after(&mut replay);
+            replay.finish(4).0.producers.dense_from()
+        };
+        assert_eq!([&[0, 1, 2][..], &[1, 2], &[0, 1]].map(|it| dense_from(it, |_| ())), [0, 2, 3]);
+        assert_eq!(dense_from(&[0, 1, 2], Replay::skip), 4);
+        assert_eq!(dense_from(&[0, 1, 2], |it| it.lose(3..4)), 4);
+    }
 
     #[test]
     fn a_gap_gets_the_marker_that_it_has_swallowed() {

@@ -374,6 +374,7 @@ impl Upload {
         (end, new_bytes): (Offset, u64),
         defaults: Vec<String>,
         producers: &ProducerStates,
+        dense_from: Offset,
         epochs: &EpochCache,
     ) -> Option<(NewBlob, LeaderEpoch)> {
         if self.manifest.index.entries().is_empty() {
@@ -382,7 +383,7 @@ impl Upload {
         }
         self.manifest.defaults = defaults;
         let before = (!self.facts.wants_rewrite).then_some(&self.head);
-        let state = self.manifest.next_state(before, new_bytes, producers, epochs);
+        let state = self.manifest.next_state(before, new_bytes, producers, dense_from, epochs);
         let buffers = vec![self.manifest.encode(&state), state];
         let last_epoch = epochs.epoch_at(end - 1).max(Some(self.head.last_epoch)).unwrap_or_default();
         Some((NewBlob { topic: self.key.topic, lifetime: Lifetime::Manifest, buffers }, last_epoch))

@@ -126,8 +126,7 @@ impl Lags {
         let (question, state) = ((partition.key(), committed), &mut *self.state.borrow_mut());
         state.tidy_if_due(now_ms);
         let counted = self.counted(state, partition);
-        let gaps_end = counted.version.gaps_end.max(self.replicas.reader().gaps_end(partition.key()));
-        let dense_from = gaps_end.max(log.producers().dense_from());
+        let dense_from = self.replicas.dense_from(partition);
         let bounds = Bounds { start, stable, end, dense_from, counted_bytes_max: COUNTED_BYTES_MAX };
         let mut count = counted.census.count(committed, bounds, self.replicas.node().world().wall_ms());
         match (state.jobs.remove(&question), &count.next_read) {

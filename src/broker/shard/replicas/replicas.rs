@@ -157,6 +157,19 @@ impl Replicas {
         self.with(key, |it| it.replica().is_leading().then(|| it.replica().log().epoch()))?
     }
 
+    /// From this offset on, each offset of a replica has a record that is neither a marker nor aborted.
+    pub fn dense_from(&self, partition: &Partition) -> Offset {
+        let (marks, gaps_end) = (self.reader.marks(partition.key()), self.reader.gaps_end(partition.key()));
+        partition
+            .replica()
+            .log()
+            .producers()
+            .dense_from()
+            .max(gaps_end)
+            .max(marks.first_dirty)
+            .max(marks.lost_end)
+    }
+
     /// A replica, for a change that has no effects to send.
     pub fn get_mut(&self, key: TopicPartition) -> Option<RefMut<'_, Partition>> {
         RefMut::filter_map(self.table.borrow_mut(), |table| table.get_mut(key)).ok()

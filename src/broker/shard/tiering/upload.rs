@@ -190,8 +190,10 @@ impl<'a> Uploader<'a> {
         let placed = self.upload.place_blobs(locations);
         let trimmed = self.trim().await;
         let defaults = self.log.downloads.node().retention_defaults().map(|(_, value)| value).into();
-        let encode =
-            |it: &Partition| self.upload.encode_manifest(placed, defaults, it.producers(), it.epochs());
+        let encode = |it: &Partition| {
+            let dense_from = self.log.downloads.replicas().dense_from(it);
+            self.upload.encode_manifest(placed, defaults, it.producers(), dense_from, it.epochs())
+        };
         let encoded = trimmed.and_then(|()| self.log.with(encode));
         let (blob, last_epoch) = self.stop_on_error(encoded)?.unzip();
         self.stage = last_epoch.map_or(Stage::Ready, Stage::Encoded);

@@ -8,6 +8,12 @@ use ringlog_wire::{DecodeError, Reader, Writer};
 use std::collections::BTreeMap;
 
 impl ProducerStates {
+    /// The state after records that weren't read. Any of their offsets may be a marker or a gap.
+    #[must_use]
+    pub fn unknown() -> Self {
+        ProducerStates { dense_from: Offset::MAX, ..ProducerStates::default() }
+    }
+
     /// Returns the state without the batches at or after `offset`, which may still be lost. Those batches must not
     /// count as duplicates, because a producer never resends a batch that was reported as a duplicate. A transaction
     /// whose marker may be lost counts as open.
@@ -62,7 +68,7 @@ impl ProducerStates {
         self.transactions.encode(w);
     }
 
-    /// Decodes the state that `encode` wrote.
+    /// Decodes the state that `encode` wrote. That lacks the markers of expired producers, so no offset counts as dense.
     ///
     /// # Errors
     /// The bytes are invalid, or a producer has more than `PRODUCER_BATCHES_KEPT` batches.
@@ -73,21 +79,7 @@ impl ProducerStates {
             producers.insert(id, producer);
         }
         let transactions = Transactions::decode(r, open(&producers))?;
-        let mut states = ProducerStates { producers, transactions, ..ProducerStates::default() };
-        states.dense_from = states.after_known_markers();
-        Ok(states)
-    }
-
-    /// `dense_from`, if `decode` wouldn't find it in what `encode` writes.
-    #[must_use]
-    pub fn unencoded_dense_from(&self) -> Option<Offset> {
-        (self.dense_from > self.after_known_markers()).then_some(self.dense_from)
-    }
-
-    fn after_known_markers(&self) -> Offset {
-        let aborted = self.transactions.last_aborted().map(|it| it.last_offset);
-        let markers = self.producers.values().filter_map(|it| it.marker).chain(aborted);
-        markers.max().map_or(0, |last| last.saturating_add(1))
+        Ok(ProducerStates { producers, transactions, ..ProducerStates::unknown() })
     }
 
     /// Appends the undo records, which are needed to truncate records that other replicas may not have.

@@ -232,10 +232,10 @@ fn the_last_marker_is_known_after_its_producer_has_expired_and_after_a_restart()
             topic: ringlog_base::TopicId([7; 16]),
             partition: ringlog_base::PartitionIndex(0),
         };
-        let checkpoint = Checkpoint { producers: producers.as_of(40), ..Checkpoint::default() };
+        let checkpoint = Checkpoint { producers: producers.as_of(40), durable: 40, ..Checkpoint::default() };
         Checkpoint::decode(checkpoint.encode(key).into(), key).unwrap().producers.dense_from()
     };
-    assert_eq!((states.unencoded_dense_from(), restarted(&states)), (None, 31));
+    assert_eq!(restarted(&states), 31);
     states.finalize_below(40);
     states.expire(100, 10);
     assert_eq!((states.count(), states.dense_from(), restarted(&states)), (0, 31, 31));

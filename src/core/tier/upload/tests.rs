@@ -67,7 +67,7 @@ impl Bench {
         let placed = upload.place_blobs(&mut blobs.iter().map(|_| self.location()));
         assert_eq!(upload.trim(&upload.retention(|_| std::iter::empty())), None);
         if let Some((_, epoch)) =
-            upload.encode_manifest(placed, Vec::new(), &Default::default(), &Default::default())
+            upload.encode_manifest(placed, Vec::new(), &Default::default(), 0, &Default::default())
         {
             self.manifest = upload.place_manifest(self.location(), epoch).1;
         }

@@ -289,6 +289,10 @@ impl Recovery<'_> {
                 // Segments are deleted only after a checkpoint has moved the log start offset.
                 return Err(self.missing_segment(first, first));
             }
+            if first > self.found.checkpoint.durable {
+                // Only a lost checkpoint knew the markers among the earlier records, which the object store may have.
+                self.state.producers.note_sparse_below(first);
+            }
             self.next_offset = first;
             self.state.log_start = self.state.log_start.max(first);
         }

@@ -151,6 +151,9 @@ impl Recovery<'_> {
     }
 
     fn add_batch(&mut self, segment: &mut Segment, head: &BatchHead) {
+        if head.meta.lacks_records_from(segment.next) {
+            self.state.producers.note_sparse_below(head.meta.last_offset() + 1);
+        }
         segment.layout_mut().note_batch(&head.meta, segment.end);
         (segment.next, segment.end) = (head.meta.last_offset() + 1, segment.end + head.meta.bytes as u64);
         self.next_offset = segment.next;
