@@ -114,10 +114,6 @@ impl Census {
             tally.records += offsets.end - upto;
             if tally.first.is_none() && needs_age {
                 let head = self.take(upto, Offset::MAX, true);
-                // State from an earlier release or the object store lacks the markers of expired producers.
-                if head.is_some_and(|it| it.records < it.end - upto) {
-                    return self.tally_stretches(offsets, bounds.counted_bytes_max);
-                }
                 tally.first = Some((upto, head.and_then(|it| it.first).map(|(_, timestamp)| timestamp)));
                 tally.next_read = head.is_none().then_some(Read { offsets: upto..upto + 1, bytes_max: 1 });
             }

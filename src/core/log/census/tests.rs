@@ -130,23 +130,6 @@ fn a_lag_without_markers_takes_one_read_and_a_repeated_question_none() {
 }
 
 #[test]
-fn a_reader_at_a_marker_that_the_bounds_lack_is_counted_from_the_batches() {
-    let mut log = Log::default();
-    for _ in 0..3 {
-        log.write(1, Codec::None, &[true; 2], b"v");
-        log.mark();
-    }
-    let (bounds, mut census) = (Bounds { dense_from: 0, ..log.bounds() }, Census::default());
-    for committed in [8, 2, 5, 8] {
-        assert_eq!(
-            log.count(&mut census, committed, bounds),
-            log.expected(committed, log.end),
-            "{committed}"
-        );
-    }
-}
-
-#[test]
 fn a_long_lag_is_estimated_from_few_reads() {
     let (mut log, mut census) = (Log::default(), Census::default());
     for nth in 0..6000 {
