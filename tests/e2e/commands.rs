@@ -94,6 +94,60 @@ fn records_are_found_by_their_exact_key_and_header() {
     assert_eq!(cluster.expect("consume gps --from earliest --stop-when-idle 2s", ""), "1\n2\n3\n");
 }
 
+/// A broker whose topic t has a batch for each of these days of January 2026, with the day as its value.
+fn with_days(name: &str, days: &[i64]) -> Cluster {
+    let cluster = Cluster::start(name);
+    cluster.expect("topic create t --set retention.ms=-1", "");
+    for day in days {
+        let ms = 1_767_225_600_000 + (day - 1) * 86_400_000;
+        cluster.expect(
+            "produce t --input json",
+            &json!({ "timestamp": ms, "value": day.to_string() }).to_string(),
+        );
+    }
+    cluster
+}
+
+#[test]
+fn a_range_of_time_has_exactly_its_records_in_whatever_order_they_are() {
+    let cluster = with_days("commands-times", &[1, 9, 1, 2, 4, 3, 1, 2]);
+    for (flags, days) in [
+        ("--from 2026-01-02 --to 2026-01-04", "2 3 2 "),
+        ("--from 2026-01-02 --to 2026-01-04 -n 2", "2 3 "),
+        ("--to 2026-01-02", "1 1 1 "),
+        ("--from 4 --to 2026-01-04", "3 1 2 "),
+        ("--from 2026-01-05 --to 2026-01-09", ""),
+        ("--from 36500d --to 1s", "1 9 1 2 4 3 1 2 "),
+        // Without a time at the end, a time is only the place to start.
+        ("--from 2026-01-04 --to 4", "9 1 2 "),
+    ] {
+        assert_eq!(cluster.expect(&format!("consume t {flags}"), "").replace('\n', " "), days, "{flags}");
+    }
+}
+
+#[test]
+fn a_group_skips_no_record_and_fails_if_that_cuts_its_range_of_time_short() {
+    let cluster = with_days("commands-group-times", &[1, 2, 4, 9, 5]);
+    assert_eq!(cluster.expect("consume t -g g --from 2026-01-02 --to 2026-01-03", ""), "2\n");
+    let cut_short = cluster.run("consume t -g g --from 2026-01-03 --to 2026-01-06", "");
+    assert_eq!((cut_short.status.code(), &cut_short.stdout[..]), (Some(1), &b"4\n"[..]));
+    let why = String::from_utf8_lossy(&cut_short.stderr);
+    assert!(why.contains("stops at offset 3") && why.contains("offset 4 is within"), "{why}");
+    assert_eq!(cluster.expect("consume t -g g --to 2026-01-06", ""), "");
+    assert_eq!(cluster.expect("consume t -g g -e", ""), "9\n5\n");
+}
+
+#[test]
+fn a_deletion_by_time_fails_if_a_record_dated_ahead_keeps_older_ones() {
+    let cluster = with_days("commands-deletion-times", &[1, 2, 9, 3]);
+    cluster.expect("topic delete-records t --before 2026-01-02", "");
+    let why = cluster.refused("topic delete-records t --before 2026-01-05");
+    assert!(why.contains("the first at offset 3, because the record at offset 2"), "{why}");
+    assert_eq!(cluster.expect("consume t -e", ""), "9\n3\n");
+    cluster.expect("topic delete-records t --before 2026-01-10", "");
+    assert_eq!(cluster.expect("consume t -e", ""), "");
+}
+
 #[test]
 fn the_lag_has_all_partitions_of_a_groups_topics_and_no_deleted_records() {
     let cluster = Cluster::start("commands-whole-lag");

@@ -84,6 +84,21 @@ impl Console {
 }
 
 #[test]
+fn a_search_finds_no_record_before_its_time_and_tells_an_empty_key_from_others() {
+    let dir = TestDir::new("console-filters");
+    let (console, now) = (Console::start(&dir), now_ms());
+    console.broker.client().create_topic("orders", 1, &[]);
+    let records = [("ahead", now + 60_000), ("old", now - 1), ("", now), ("new", now + 1)];
+    let batch = records.into_iter().fold(BatchBuilder::new(Codec::None, now), |batch, (key, ms)| {
+        batch.record(ms, Some(key.as_bytes()), None)
+    });
+    let produced = console.broker.client().produce("orders", 0, batch.record(now - 1, None, None).build());
+    assert_eq!(produced.expect("an answer").0, ErrorCode::None);
+    assert_eq!(console.keys(&format!("from=time&at={now}")), ["ahead", "", "new"]);
+    assert_eq!(console.keys("from=oldest&key=&whole_key=true"), [""]);
+}
+
+#[test]
 fn the_console_shows_and_changes_a_broker() {
     let dir = TestDir::new("console");
     let console = Console::start(&dir);

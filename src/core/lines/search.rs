@@ -18,19 +18,20 @@ pub fn sizes(record: &RecordView<'_>) -> Cut {
     record.cut.unwrap_or(Cut { key_bytes: bytes(record.key), value_bytes: bytes(record.value) })
 }
 
-/// The key and the headers that a record must have, byte for byte.
+/// The key and the headers that a record must have, byte for byte, and the range of its timestamp.
 #[derive(Clone, Debug, Default)]
 pub struct ExactFilter {
     pub key: Option<String>,
     /// Names with their values.
     pub headers: Vec<(String, String)>,
+    pub times: Option<Range<i64>>,
 }
 
 impl ExactFilter {
     /// Whether every record matches.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.key.is_none() && self.headers.is_empty()
+        self.key.is_none() && self.headers.is_empty() && self.times.is_none()
     }
 
     #[must_use]
@@ -40,6 +41,7 @@ impl ExactFilter {
         };
         self.key.as_ref().is_none_or(|key| record.key == Some(key.as_bytes()))
             && self.headers.iter().all(has_header)
+            && self.times.as_ref().is_none_or(|times| times.contains(&record.timestamp))
     }
 }
 

@@ -156,6 +156,8 @@ pub(crate) struct Wanted<'a> {
     pub(crate) exact: Option<&'a ExactFilter>,
     /// If set, only records whose value contains this text are wanted.
     pub(crate) value: Option<&'a str>,
+    /// If set, only records and markers with this or a later timestamp are wanted.
+    pub(crate) since_ms: Option<i64>,
     /// Maximum number of messages, taken from either the end or the start of the range.
     pub(crate) limit: usize,
     pub(crate) newest: bool,
@@ -170,6 +172,11 @@ pub(crate) struct Wanted<'a> {
 impl Wanted<'_> {
     pub(crate) fn is_search(&self) -> bool {
         self.key.is_some() || self.value.is_some() || self.exact.is_some()
+    }
+
+    /// Reading begins at the first record of the wanted time, but older ones may follow it.
+    fn is_too_old(&self, timestamp: i64) -> bool {
+        self.since_ms.is_some_and(|since| timestamp < since)
     }
 
     /// Turns a timestamp into a number that grows in the direction of reading, or such a number back.
@@ -225,7 +232,11 @@ pub(crate) fn decode(
         let is_aborted = aborted.has(&meta, batch);
         if meta.is_control() {
             let offset = meta.base_offset;
-            if !wanted.is_search() && !wanted.is_export && offset >= wanted.from {
+            if !wanted.is_search()
+                && !wanted.is_export
+                && offset >= wanted.from
+                && !wanted.is_too_old(meta.max_timestamp)
+            {
                 decoded.add((offset, meta.max_timestamp), wanted, || {
                     marker(batch, wanted.partition, offset, meta.max_timestamp)
                 });
@@ -237,6 +248,7 @@ pub(crate) fn decode(
         }
         let (effort, visited) = search.visit(batch, decoder.is_some(), &mut |record, found| {
             if wanted.is_export && is_aborted
+                || wanted.is_too_old(record.timestamp)
                 || decoder.as_mut().is_some_and(|it| !wanted.includes(record, found, it, &mut decoded))
             {
                 return;
@@ -374,6 +386,7 @@ mod tests {
         key: None,
         exact: None,
         value: None,
+        since_ms: None,
         limit: 100_000,
         newest: false,
         timestamp_max: None,
@@ -412,9 +425,10 @@ mod tests {
         };
         assert_eq!(offsets(WANTED), [10, 11, 12]);
         assert_eq!(offsets(Wanted { key: Some("apple"), ..WANTED }), [10, 12]);
-        let apple = ExactFilter { key: Some("apple".to_owned()), headers: Vec::new() };
+        let apple = ExactFilter { key: Some("apple".to_owned()), ..ExactFilter::default() };
         assert_eq!(offsets(Wanted { exact: Some(&apple), ..WANTED }), [10]);
-        let shop = ExactFilter { key: None, headers: vec![("shop".to_owned(), "1".to_owned())] };
+        let shop =
+            ExactFilter { headers: vec![("shop".to_owned(), "1".to_owned())], ..ExactFilter::default() };
         assert_eq!(offsets(Wanted { exact: Some(&shop), ..WANTED }), [10, 11]);
         assert_eq!(offsets(Wanted { key: Some("apple"), exact: Some(&shop), ..WANTED }), [10]);
         assert_eq!(offsets(Wanted { key: Some("pine"), value: Some("}"), ..WANTED }), [12]);

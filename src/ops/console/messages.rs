@@ -141,10 +141,11 @@ fn exact_filter(query: &Query) -> Result<ExactFilter, Problem> {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err(Problem::Request("Write the header as name=value.".to_owned())),
     };
-    let key = if query.get("whole_key") == Some("true") { query.get("key") } else { None };
+    let key = (query.get("whole_key") == Some("true")).then(|| query.get("key").unwrap_or_default());
     Ok(ExactFilter {
         key: key.map(str::to_owned),
         headers: query.all("header").map(header).collect::<Result<_, _>>()?,
+        times: None,
     })
 }
 
@@ -163,6 +164,7 @@ fn wanted<'a>(query: &'a Query, exact: &'a ExactFilter) -> Result<Wanted<'a>, Pr
         key,
         exact: (!exact.is_empty()).then_some(exact),
         value,
+        since_ms: if query.get("from") == Some("time") { query.number("at")? } else { None },
         limit,
         newest,
         is_export,

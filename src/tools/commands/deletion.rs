@@ -2,19 +2,27 @@
 
 use super::advice::{explain_refusal, or_problem};
 use super::confirm::{TopicConfirmFlags, counted, named};
+use super::consume::brokers::consumer_conf;
 use super::contents::{Selector, by_topic, partitions_of, place_text, topic_name};
-use super::offsets::{EARLIEST, Isolation, Place};
+use super::offsets::{EARLIEST, Isolation, LATEST, Place};
 use super::position::{POSITION_HELP, Position};
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Args;
+use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::contents::Cut;
-use ringlog_admin::{Refusal, partitions, topics};
+use ringlog_admin::{AbortedTransactions, Refusal, partitions, topics};
 use ringlog_base::{Order, SortedMap};
 use ringlog_client::{ClientError, api};
+use ringlog_io::Runtime as _;
+use ringlog_lines::fetched;
+use std::time::Duration;
 
 /// Time limit for deleting topics or records, in ms.
 const TIMEOUT_MS: i32 = 30_000;
+
+/// Producers' records overtake each other all the time, so a record may stay that is this much older than `--before`.
+const DISORDER_MS: i64 = 60_000;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteTopics {
@@ -33,7 +41,9 @@ pub struct DeleteRecords {
     #[arg(required = true, value_name = "TOPIC[:PARTITION]")]
     topics: Vec<Selector>,
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    #[arg(help = format!("Delete the records before this position: {POSITION_HELP}"))]
+    #[arg(help = format!("Delete the records before this position: {POSITION_HELP}. A time stands for the first record \
+        with this or a later time. The command fails if it sees, in the next MiB, a record that stays although it is over \
+        a minute older"))]
     before: Position,
     #[command(flatten)]
     confirm: TopicConfirmFlags,
@@ -78,6 +88,7 @@ pub(crate) async fn delete_records(
     let topics = session.select(&flags.topics).await?;
     let places: Vec<Place> = partitions_of(&topics).into_keys().collect();
     let starts = session.list_offsets(&places, EARLIEST, Isolation::ReadUncommitted).await?;
+    let now_ms = session.world.wall_ms();
     // The position is resolved before the question, so records that arrive in the meantime are kept.
     let offsets = session.resolve(&places, flags.before, Isolation::ReadUncommitted).await?;
     if let Position::Offset(wanted) = flags.before
@@ -100,7 +111,11 @@ pub(crate) async fn delete_records(
         }
     }
     let subject = named("topic", &topics.iter().map(topic_name).collect::<Vec<_>>());
-    let (report, done) = match flags.confirm.review(session, &subject, &losses, &topics).await? {
+    let kept = match flags.before.time_ms(now_ms) {
+        Some(ms) => older_records_kept(session, &offsets, ms).await?,
+        None => Vec::new(),
+    };
+    let (mut report, done) = match flags.confirm.review(session, &subject, &losses, &topics).await? {
         Some(preview) => (preview, places),
         None => {
             let (done, problems) = raise_starts(session, &places, &offsets).await?;
@@ -111,7 +126,41 @@ pub(crate) async fn delete_records(
     for place in &done {
         table.row([place.0.as_str().into(), place.1.into(), count(place).into(), offsets[place].into()]);
     }
+    report.problems.extend(kept);
     Ok(report.table(table))
+}
+
+/// Names the partitions in which a record that is dated ahead keeps older ones from being deleted. Only one fetch after each
+/// cut is searched, where the user may read, because a deletion shouldn't read all records that stay.
+async fn older_records_kept(
+    session: &mut Session,
+    cuts: &SortedMap<Place, i64>,
+    before_ms: i64,
+) -> Result<Vec<String>, ClientError> {
+    let (mut unread, mut problems, isolation) = (cuts.clone(), Vec::new(), Isolation::ReadUncommitted);
+    let ends = session.list_offsets(&Vec::from_iter(cuts.keys().cloned()), LATEST, isolation).await?;
+    unread.retain(|place, cut| Some(*cut) < ends[place]);
+    let mut consumer =
+        Consumer::new(ConsumerConf { stall_max: Duration::from_secs(30), ..consumer_conf(isolation) });
+    while !unread.is_empty() {
+        for (place, found) in consumer.poll(session, &unread).await {
+            let (Some(cut), Ok(Found::Batches(bytes, _))) = (unread.remove(&place), found) else { continue };
+            let mut older = None;
+            // A batch that can't be read is no reason to keep the records before it.
+            let _ = fetched::read(&bytes, cut, &mut AbortedTransactions::default(), &mut |record| {
+                older = (0..before_ms - DISORDER_MS).contains(&record.timestamp).then_some(record.offset);
+                older.is_none()
+            });
+            problems.extend(older.map(|offset| {
+                format!(
+                    "{}: older records stay, the first at offset {offset}, because the record at offset {cut} is \
+                     newer; an offset for --before can delete both",
+                    place_text(&place)
+                )
+            }));
+        }
+    }
+    Ok(problems)
 }
 
 /// Sends DeleteRecords to each leader. Returns the partitions that begin at their new offsets, and the problems.

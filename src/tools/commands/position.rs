@@ -75,6 +75,11 @@ fn zone_minutes(zone: &str) -> Option<i64> {
 }
 
 impl Position {
+    /// The time in ms, if the position is one.
+    pub(crate) fn time_ms(self, now_ms: i64) -> Option<i64> {
+        matches!(self, Position::Time(_) | Position::Ago(_)).then(|| self.timestamp(now_ms))
+    }
+
     /// The timestamp to look up in ms, or one of the special values of ListOffsets.
     pub(crate) fn timestamp(self, now_ms: i64) -> i64 {
         match self {

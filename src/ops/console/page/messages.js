@@ -144,7 +144,7 @@ function parameters(fields, topic) {
   };
 }
 
-const isFiltered = (asked) => Boolean(asked.key || asked.value || asked.header);
+const isFiltered = (asked) => Boolean(asked.key || asked.whole_key || asked.value || asked.header);
 
 // Consumers with read_committed get neither aborted records nor markers, so these are counted apart.
 function amount(messages) {
@@ -270,6 +270,7 @@ export function messagesView({ topic, isShown }) {
   }
 
   function read() {
+    fields.key.placeholder = fields.wholeKey.checked ? "Empty" : "Any";
     offset.hidden = fields.from.value !== "offset";
     when.hidden = fields.from.value !== "time";
     withParameters((asked) => {

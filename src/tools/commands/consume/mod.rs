@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `brokers` | the connections and limits of the consumer |
 //! | `format` | the flags for text or JSON |
+//! | `held` | where a group stops in a range of time |
 //! | `output` | prints what was fetched |
 //! | `schemas` | keys and values with a schema in a registry |
 //! | `member` | membership in a consumer group |
@@ -11,6 +12,7 @@
 
 pub(crate) mod brokers;
 pub(crate) mod format;
+mod held;
 mod member;
 mod output;
 mod schemas;
@@ -38,6 +40,7 @@ use ringlog_rt::output_is_closed;
 use ringlog_schemas::SchemaRegistry;
 use schemas::Schemas;
 use std::io::IsTerminal;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Time between two commits of a group's offsets, as in Kafka's consumer.
@@ -59,7 +62,9 @@ pub struct Consume {
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, help = from_help())]
     from: Option<Position>,
     /// Where to stop in each partition: before this position, and at the current end at the latest. Written like
-    /// --from.
+    /// --from. A time selects records by their timestamps, which may be out of order, so each partition is read to its
+    /// end. A group skips no record: it stops at the first one with this or a later time, and fails if --from is a time
+    /// too and records of the range follow.
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with = "stop_at_end")]
     to: Option<Position>,
     /// Stop after this many records.
@@ -124,8 +129,20 @@ impl Consume {
         self.to.or(self.stop_at_end.then_some(Position::Latest))
     }
 
-    /// What to tell a user who hasn't said where to start, and may wonder why a full topic shows nothing.
-    fn hint(&self) -> Option<String> {
+    /// The timestamps of the wanted records, if the flags name a range of time. Any offset may have such a record, and a
+    /// broker can look up only the first. For a group, `--to` alone is no range: its next run gets the remaining records.
+    fn times(&self, now_ms: i64) -> Option<Range<i64>> {
+        let (start, end) = (self.start().time_ms(now_ms), self.to?.time_ms(now_ms)?);
+        if self.group.is_some() { Some(start?..end) } else { Some(start.unwrap_or(i64::MIN)..end) }
+    }
+
+    /// What to tell a user who may wonder why a full topic shows nothing, or why the command goes on.
+    fn hint(&self, has_times: bool) -> Option<String> {
+        if has_times {
+            return Some(
+                "reading each partition to its end, because timestamps may be out of order".to_owned(),
+            );
+        }
         (self.from.is_none() && self.end().is_none()).then(|| match &self.group {
             Some(group) => format!(
                 "continuing at the offsets of group {group}; where it has none, at the end (see --from)"
@@ -155,6 +172,9 @@ impl Consume {
 
 struct Printer<'a> {
     flags: &'a Consume,
+    /// Where reading starts and ends in each partition.
+    start: Position,
+    end: Option<Position>,
     output: Output<'a>,
     consumer: Consumer,
     /// The next offset of each partition that is being read.
@@ -189,12 +209,21 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
     }
     places.order();
     places.dedup();
-    if let Some(hint) = flags.hint().filter(|_| std::io::stderr().is_terminal()) {
+    let (mut start, mut end, times) = (flags.start(), flags.end(), flags.times(session.world.wall_ms()));
+    if let Some(times) = &times {
+        end = Some(Position::Latest);
+        if let Position::Ago(_) = start {
+            start = Position::Time(times.start);
+        }
+    }
+    if let Some(hint) = flags.hint(times.is_some()).filter(|_| std::io::stderr().is_terminal()) {
         eprintln!("ringlog: {hint}");
     }
     let mut printer = Printer {
         flags,
-        output: Output::new(flags, schemas),
+        start,
+        end,
+        output: Output::new(flags, schemas, times),
         consumer: Consumer::new(ConsumerConf {
             follows: flags.end().is_none(),
             ..consumer_conf(flags.isolation())
@@ -218,7 +247,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
         member.commit(session, &printer.output.take_uncommitted()).await?;
     }
     member.leave().await;
-    ended
+    ended.and_then(|()| printer.output.check_range())
 }
 
 impl Printer<'_> {
@@ -302,7 +331,7 @@ impl Printer<'_> {
         committed: &SortedMap<Place, i64>,
     ) -> Result<(), ClientError> {
         let isolation = self.flags.isolation();
-        let starts = session.resolve(places, self.flags.start(), isolation).await?;
+        let starts = session.resolve(places, self.start, isolation).await?;
         let start = |place: &Place| committed.get(place).or(starts.get(place)).copied().unwrap_or(0);
         let mut positions: SortedMap<Place, i64> =
             places.iter().map(|place| (place.clone(), start(place))).collect();
@@ -313,7 +342,8 @@ impl Printer<'_> {
             new.for_each(|place| self.output.set_uncommitted(place, positions[place]));
         }
         self.ends.clear();
-        if let Some(end) = self.flags.end() {
+        self.output.begin_assignment();
+        if let Some(end) = self.end {
             self.ends = session.resolve(places, end, isolation).await?;
             positions.retain(|place, at| *at < self.ends[place]);
         }

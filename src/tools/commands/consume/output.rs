@@ -1,6 +1,7 @@
 //! Prints fetched records, and tracks the offsets to commit.
 
 use super::Consume;
+use super::held::Held;
 use super::schemas::Schemas;
 use crate::offsets::Place;
 use ringlog_admin::AbortedTransactions;
@@ -23,6 +24,8 @@ pub(super) struct Fetched {
 pub(super) struct Output<'a> {
     format: RecordFormat,
     filter: ExactFilter,
+    /// Only for a group that reads a range of time.
+    held: Option<Held>,
     schemas: Schemas<'a>,
     /// The number of records that may still be printed. It is 0 once standard output is closed.
     left: u64,
@@ -33,12 +36,14 @@ pub(super) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    pub(super) fn new(flags: &Consume, schemas: Schemas<'a>) -> Self {
+    pub(super) fn new(flags: &Consume, schemas: Schemas<'a>, times: Option<Range<i64>>) -> Self {
         let (format, left) = (flags.format.format(flags.brokers.json), flags.count.unwrap_or(u64::MAX));
         let headers = flags.headers.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+        let (held, times) = if flags.group.is_some() { (times.map(Held::new), None) } else { (None, times) };
         Output {
             format,
-            filter: ExactFilter { key: flags.key.clone(), headers },
+            filter: ExactFilter { key: flags.key.clone(), headers, times },
+            held,
             schemas,
             left,
             left_before: left,
@@ -63,10 +68,28 @@ impl<'a> Output<'a> {
         std::mem::take(&mut self.uncommitted)
     }
 
+    /// Reading begins anew, at the committed offsets.
+    pub(super) fn begin_assignment(&mut self) {
+        self.held.iter_mut().for_each(|it| it.stops.clear());
+    }
+
+    /// Fails if a group has left out wanted records of its range of time.
+    pub(super) fn check_range(&self) -> Result<(), ClientError> {
+        match self.held.as_ref().and_then(|it| it.missed.clone()) {
+            Some(why) if self.wants_more() => Err(ClientError::Missing { what: "records", why }),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn print_all(&mut self, fetched: Vec<Fetched>) -> Result<(), ClientError> {
-        for Fetched { place, offsets, found } in fetched {
+        for Fetched { place, mut offsets, found } in fetched {
             match found? {
                 Found::Batches(bytes, aborted) => {
+                    if let Some(held) = &mut self.held {
+                        let end =
+                            held.end(&place, &offsets, &bytes, AbortedTransactions::of_response(&aborted));
+                        offsets.end = end.map_err(|why| unreadable(&place, &why))?;
+                    }
                     self.print_batches(&place, offsets, &bytes, AbortedTransactions::of_response(&aborted))?;
                 }
                 Found::Deleted(next) | Found::End(next) => {
@@ -106,10 +129,7 @@ impl<'a> Output<'a> {
                 is_open == Ok(true)
             },
         };
-        let next = printing.run(bytes, &mut aborted).map_err(|why| ClientError::Missing {
-            what: "records",
-            why: format!("{topic}-{partition}: {why}; --from can skip it"),
-        });
+        let next = printing.run(bytes, &mut aborted).map_err(|why| unreadable(place, &why));
         if is_open? {
             self.set_uncommitted(place, next?);
         } else {
@@ -117,6 +137,10 @@ impl<'a> Output<'a> {
         }
         Ok(())
     }
+}
+
+fn unreadable((topic, partition): &Place, why: &str) -> ClientError {
+    ClientError::Missing { what: "records", why: format!("{topic}-{partition}: {why}; --from can skip it") }
 }
 
 /// Writes to standard output. Returns false if its reader is gone, as with `ringlog consume | head`.
