@@ -1,7 +1,7 @@
 //! `ringlog plan`, `apply` and `export` against a real broker.
 #![expect(clippy::disallowed_methods, reason = "the tests write the files that the commands read")]
 
-use crate::broker::TestDir;
+use crate::broker::{TestDir, wait_for};
 use crate::commands::Cluster;
 use serde_json::json;
 
@@ -88,4 +88,29 @@ fn throttled_replicas_count_only_if_the_file_names_them() {
     assert_eq!(cluster.json(&apply)["applied"], 0);
     assert!(cluster.expect("topic describe t", "").contains("follower.replication.throttled.replicas"));
     assert!(!cluster.expect("export", "").contains("throttled"));
+}
+
+#[test]
+fn a_broker_without_a_controller_gives_no_plan_and_no_trusted_export() {
+    #[expect(clippy::disallowed_types, reason = "both nodes must know the voter's port")]
+    let voter =
+        std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a free port");
+    let node = |id: i32, peers: &str| {
+        Cluster::start_in(TestDir::new(&format!("declared-stale-{id}")), &|launch| {
+            let launch = launch.set("node.id", id).set("cluster.id", "R8bQ1lFhTSmZ0gqYc2m4Zw");
+            launch.set("peer.listen", peers).set("coordinator.voters", format!("1@{voter}"))
+        })
+    };
+    let (controller, broker) = (node(1, &voter.to_string()), node(2, "127.0.0.1:0"));
+    let folder = TestDir::new("declared-stale-files");
+    let file = save(&folder, "[[topic]]\nname = 't'\nreplicas = 2\n");
+    wait_for("the topic", || broker.run(&format!("apply {file}"), "").status.success().then_some(()));
+    broker.expect(&format!("plan {file} --check"), "");
+
+    controller.kill();
+    wait_for("the loss is noticed", || (!broker.run("topic list", "").status.success()).then_some(()));
+    for command in ["export".to_owned(), format!("plan {file}"), format!("apply {file}")] {
+        let why = broker.refused(&command);
+        assert!(why.contains("reaches no active controller"), "{command}: {why}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::{Operation, Recipient, api};
 use ringlog_base::SortedMap;
+use ringlog_security::quota::QuotaKey;
 use ringlog_wire::Str;
 use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use ringlog_wire::generated::{
@@ -16,6 +17,21 @@ pub type Entity = SortedMap<String, Option<String>>;
 pub const ENTITY_TYPES: [&str; 3] = ["user", "client-id", "ip"];
 
 pub type Quotas = SortedMap<String, f64>;
+
+/// Parses a quota's value, after `plain_value`. A number is left to the broker, which may know further quotas.
+///
+/// # Errors
+/// What is wrong with the name or the value.
+pub fn parse_value(name: &str, text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(value) if value.is_finite() && value > 0.0 => Ok(value),
+        _ if QuotaKey::from_name(name).is_some() => Err(format!("{name}: must be a number above 0")),
+        _ => Err(format!(
+            "no quota is called {name}; there are {}",
+            QuotaKey::ALL.map(QuotaKey::name).join(", ")
+        )),
+    }
+}
 
 /// Each entity with its quotas.
 pub fn list() -> Operation<Vec<(Entity, Quotas)>> {

@@ -97,14 +97,18 @@ fn entity_text(entity: &Entity) -> String {
     format!("quotas of {}", Vec::from_iter(parts).join(" and "))
 }
 
-/// Whether two texts are the same value. Brokers normalize numbers, booleans and lists.
+/// Whether two texts are the same value. Brokers normalize numbers, booleans and lists, and Apache Kafka drops
+/// the repeated entries of a list.
 fn is_same(one: &String, other: &String) -> bool {
     let is_same_word = |one: &str, other: &str| match (one.parse::<i128>(), other.parse::<i128>()) {
         (Ok(one), Ok(other)) => one == other,
         _ if ["true", "false"].contains(&one.to_lowercase().as_str()) => one.eq_ignore_ascii_case(other),
         _ => one == other || one.parse::<f64>().is_ok_and(|one| other.parse() == Ok(one)),
     };
-    let [one, other] = [one, other].map(|text| Vec::from_iter(text.split(',').map(str::trim)));
+    let [one, other] = [one, other].map(|text| {
+        let mut seen = SortedSet::new();
+        Vec::from_iter(text.split(',').map(str::trim).filter(|word| seen.insert(*word)))
+    });
     one.len() == other.len() && one.into_iter().zip(other).all(|(one, other)| is_same_word(one, other))
 }
 

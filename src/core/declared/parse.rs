@@ -2,7 +2,7 @@
 
 use super::{Declaration, Lined, Mistake, Password, Settings, Topic};
 use ringlog_admin::acls::{Acl, Pattern, code_of};
-use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas};
+use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas, parse_value};
 use ringlog_admin::units::plain_value;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_base::{Order, SortedMap, SortedSet};
@@ -255,9 +255,6 @@ fn quota(table: QuotaTable) -> Result<(Entity, Quotas), String> {
     if entity.is_empty() {
         return Err("a quota needs a user, a client-id, an ip or default-for".to_owned());
     }
-    let limit = |(name, text): (String, String)| match text.parse::<f64>() {
-        Ok(value) if value.is_finite() && value > 0.0 => Ok((name, value)),
-        _ => Err(format!("{name}: must be a number above 0")),
-    };
+    let limit = |(name, text): (String, String)| parse_value(&name, &text).map(|value| (name, value));
     Ok((entity, settings(table.limits)?.into_iter().map(limit).collect::<Result<_, _>>()?))
 }

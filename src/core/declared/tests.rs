@@ -74,6 +74,9 @@ fn an_export_reads_back_as_the_same_cluster() {
 fn values_that_brokers_tidy_are_no_difference() {
     let typed = FILE.replace(r#"["compact", "delete"]"#, r#""compact, delete""#).replace("0.5", r#""0.50""#);
     assert_eq!(planned(&typed, &cluster_of(FILE)), [[""; 0]; 2]);
+    let with_policy = |policy| FILE.replace(r#"["compact", "delete"]"#, policy);
+    let changes = |policy| planned(&with_policy(policy), &cluster_of(&with_policy("'delete'")))[0].len();
+    assert_eq!(["'delete,delete'", "'delete,compact,delete'"].map(changes), [0, 1]);
     let [one, other] = ["9223372036854775806", "9223372036854775807"].map(|it| FILE.replace(r#""7d""#, it));
     assert_eq!(planned(&one, &cluster_of(&other))[0].len(), 1);
 }
@@ -118,6 +121,12 @@ fn a_mistake_has_its_line_and_its_cause() {
         ("../alice", "alice ", 16, "did you mean alice?"),
         ("[[group]]", "[[group]]\nname = ''\n[[group]]", 12, "needs a name"),
         ("12.5", "-1", 34, "above 0"),
+        (
+            "producer_byte_rate",
+            "producer_rate",
+            34,
+            "no quota is called producer_rate; there are producer_byte_rate",
+        ),
     ] {
         let mistakes = parse(&FILE.replace(right, wrong))
             .and_then(|file| plan(&file, &cluster_of(FILE), false))

@@ -5,7 +5,7 @@ use super::session::{BrokerFlags, Session};
 use super::settings::parse_setting;
 use super::units::size_text;
 use clap::{Args, Subcommand};
-use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas, alter, list, tidied};
+use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas, alter, list, parse_value, tidied};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 
@@ -86,8 +86,7 @@ impl EntityFlags {
 
 fn parse_quota(text: &str) -> Result<(String, f64), String> {
     let quota = parse_setting(text)?;
-    let value = quota.value.parse::<f64>().ok().filter(|value| value.is_finite() && *value > 0.0);
-    Ok((quota.name, value.ok_or("must be a number above 0")?))
+    parse_value(&quota.name, &quota.value).map(|value| (quota.name, value))
 }
 
 impl QuotaCommand {

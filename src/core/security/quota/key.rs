@@ -38,6 +38,11 @@ impl QuotaRate {
 const FRACTION_MAX: f64 = 1e-6;
 
 impl QuotaKey {
+    pub const ALL: [QuotaKey; 5] = {
+        let [produced, consumed, requests, mutations] = QuotaKey::OF_CLIENTS;
+        [produced, consumed, requests, mutations, QuotaKey::ConnectionCreationRate]
+    };
+
     /// The quotas of users and client IDs.
     pub(super) const OF_CLIENTS: [QuotaKey; 4] = [
         QuotaKey::ProducerByteRate,
@@ -60,8 +65,7 @@ impl QuotaKey {
 
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        let all = QuotaKey::OF_CLIENTS.into_iter().chain([QuotaKey::ConnectionCreationRate]);
-        all.into_iter().find(|key| key.name() == name)
+        QuotaKey::ALL.into_iter().find(|key| key.name() == name)
     }
 
     /// Validates a quota value that a client sent. Unlike Apache Kafka, this always rejects NaN and infinite values.
