@@ -246,7 +246,8 @@ impl PeerCertificates {
     /// certificates.
     fn check_clients(&self, listeners: &[Listener]) -> Result<(), String> {
         let Ok((_, Some(nodes))) = &self.key_stores.content else { return Ok(()) };
-        // While nodes without TLS are accepted, a certificate opens nothing further.
+        // While nodes without TLS are accepted, a certificate opens nothing further: the cluster's secret is demanded with
+        // and without one. The node refuses to start as soon as TLS is required.
         if !self.settings.is_required || !self.settings.names.iter().any(|name| name == ANY_NAME) {
             return Ok(());
         }
@@ -371,7 +372,9 @@ mod tests {
         let (key_store, trust_store) = (KeyStoreSettings::file(&path), KeyStoreSettings::file(&path));
         let settings = PeerTlsSettings { key_store, trust_store, names, is_required: true };
         assert!(PeerCertificates::load(&settings, &[]).is_ok());
-        let problem = PeerCertificates::load(&settings, &[listener]).err().unwrap();
+        let (listeners, optional) = ([listener], PeerTlsSettings { is_required: false, ..settings.clone() });
+        assert!(PeerCertificates::load(&optional, &listeners).is_ok());
+        let problem = PeerCertificates::load(&settings, &listeners).err().unwrap();
         assert!(problem.contains("every client of listener OUTSIDE could act as a node"), "{problem}");
         std::fs::remove_file(path).unwrap();
     }

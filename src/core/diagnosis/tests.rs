@@ -309,11 +309,16 @@ fn groups_that_lag_are_told_apart() {
         Level::Note,
         &["periodic job"],
     );
-    only(&group(&all, |it| it.log.start = 1200), Kind::GroupOverrun, Level::Warning, &["200 records of t-0"]);
+    only(
+        &group(&all, |it| it.log.start = 1200),
+        Kind::GroupOverrun,
+        Level::Warning,
+        &["Up to 200 records of t-0"],
+    );
     let replay = group(&all, |it| {
         (it.progress.group, it.progress.has_members, it.log.start) = ("w.replay".into(), false, 1200)
     });
-    only(&replay, Kind::GroupOverrun, Level::Warning, &["200 dead letters of share group w"]);
+    only(&replay, Kind::GroupOverrun, Level::Warning, &["Up to 200 dead letters of share group w"]);
     only(
         &group(&all, |it| it.progress.committed = -1),
         Kind::GroupUncommitted,

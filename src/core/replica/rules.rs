@@ -68,6 +68,22 @@ impl AppendRejection {
 }
 
 impl Rules {
+    /// The rules from which tests derive theirs.
+    pub const SAMPLE: Rules = Rules {
+        max_message_bytes: 1000,
+        segment_bytes: 1 << 20,
+        append_time: false,
+        before_max_ms: i64::MAX,
+        after_max_ms: i64::MAX,
+        compacted: false,
+        compact_only: false,
+        delete_retention_ms: 60_000,
+        min_insync_replicas: 1,
+        durability: Durability::Replicated,
+        producer_expiry_ms: 60_000,
+        replica_lag_max_ms: 30_000,
+    };
+
     /// Checks a structurally valid batch against the topic's settings.
     pub(super) fn check(
         &self,

@@ -5,24 +5,9 @@ use crate::effects::PendingEffects;
 use crate::ticker::{Partitions, Ticker};
 use ringlog_base::{NodeId, Now, PartitionIndex, ShardId, TopicId, TopicPartition};
 use ringlog_log::state::RecoveredState;
-use ringlog_replica::{Awaited, Durability, Replica, ReplicaEvent, Rules, WaitingFetch};
+use ringlog_replica::{Awaited, Replica, ReplicaEvent, Rules, WaitingFetch};
 use ringlog_storage::LogStatus;
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
-
-const RULES: Rules = Rules {
-    max_message_bytes: 1000,
-    segment_bytes: 1 << 20,
-    append_time: false,
-    before_max_ms: i64::MAX,
-    after_max_ms: i64::MAX,
-    compacted: false,
-    compact_only: false,
-    delete_retention_ms: 60_000,
-    min_insync_replicas: 1,
-    durability: Durability::Replicated,
-    producer_expiry_ms: 60_000,
-    replica_lag_max_ms: 30_000,
-};
 
 fn key(partition: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(partition) }
@@ -46,7 +31,7 @@ impl Bench {
     fn new() -> Self {
         let mut bench = Bench::default();
         for key in (0..1000).map(key) {
-            let replica = Replica::new(NodeId(1), RULES, RecoveredState::default());
+            let replica = Replica::new(NodeId(1), Rules::SAMPLE, RecoveredState::default());
             let meter =
                 std::rc::Rc::new(crate::busy_topics::BusyTopics::default()).meter(key.topic, &"t".into());
             let mut partition = Partition::new(key, replica, LogStatus::default(), "t".into(), meter);

@@ -17,20 +17,7 @@ mod transactions;
 
 const NOW: i64 = 1_000_000;
 
-const RULES: Rules = Rules {
-    max_message_bytes: 1000,
-    segment_bytes: 1 << 20,
-    append_time: false,
-    before_max_ms: i64::MAX,
-    after_max_ms: 1000,
-    compacted: false,
-    compact_only: false,
-    delete_retention_ms: 60_000,
-    min_insync_replicas: 1,
-    durability: Durability::Replicated,
-    producer_expiry_ms: 86_400_000,
-    replica_lag_max_ms: 30_000,
-};
+const RULES: Rules = Rules { after_max_ms: 1000, producer_expiry_ms: 86_400_000, ..Rules::SAMPLE };
 
 /// The only replica of a partition, as its leader.
 fn leader(rules: Rules) -> Replica {

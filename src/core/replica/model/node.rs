@@ -71,17 +71,11 @@ impl Node {
     pub(super) fn new(id: NodeId, min_isr: usize, durability: Durability) -> Self {
         let rules = Rules {
             max_message_bytes: 1 << 20,
-            segment_bytes: 1 << 20,
-            append_time: false,
-            before_max_ms: i64::MAX,
-            after_max_ms: i64::MAX,
-            compacted: false,
-            compact_only: false,
-            delete_retention_ms: 60_000,
             min_insync_replicas: min_isr,
             durability,
             producer_expiry_ms: i64::MAX,
             replica_lag_max_ms: 2_000,
+            ..Rules::SAMPLE
         };
         let mut node = Node {
             id,

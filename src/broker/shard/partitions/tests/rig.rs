@@ -34,20 +34,7 @@ pub(super) const KEY: TopicPartition =
 pub(super) const ME: NodeId = NodeId(1);
 pub(super) const OTHER: NodeId = NodeId(2);
 
-const RULES: Rules = Rules {
-    max_message_bytes: 1000,
-    segment_bytes: 1 << 20,
-    append_time: false,
-    before_max_ms: i64::MAX,
-    after_max_ms: i64::MAX,
-    compacted: false,
-    compact_only: false,
-    delete_retention_ms: 60_000,
-    min_insync_replicas: 1,
-    durability: Durability::Durable,
-    producer_expiry_ms: 60_000,
-    replica_lag_max_ms: 30_000,
-};
+const RULES: Rules = Rules { durability: Durability::Durable, ..Rules::SAMPLE };
 
 pub(super) struct Rig {
     pub(super) replicas: Rc<Replicas>,
