@@ -20,7 +20,7 @@ import canonical
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs/proofs.md"
 TABLE_HEAD = "| step | commit | date | count | result | minutes | digest |\n|---|---|---|---|---|---:|---|\n"
-PASSED, FAILED, IMPOSSIBLE = "passed", "**failed**", "can't run here"
+PASSED, FAILED, IMPOSSIBLE, NEVER = "passed", "**failed**", "can't run here", "has never run"
 # How the summary of a script counts the cases that neither pass nor fail it.
 EXCEPTIONS = (
     (r"^\d+ passed,.* (\d+) known differences", "known failures"),
@@ -139,8 +139,8 @@ def row_of(step):
 def objection(step):
     """Why the page doesn't prove the step for the code as it is. None if it does, or says that the step can't run."""
     row = row_of(step)
-    if row is None:
-        return "has never run"
+    if row is None or row.result == NEVER:
+        return NEVER
     if row.digest != digest(step):
         return f"is stale: its code has changed since {row.commit}"
     return f"has failed on {row.commit}" if row.result == FAILED else None
@@ -172,7 +172,8 @@ def record(order, row):
         if not (row.result.startswith(IMPOSSIBLE) and old and (old.digest == row.digest or old.result == FAILED)):
             rows[row.step] = row
         before, _, rest = text.partition(TABLE_HEAD)
-        lines = "".join(f"| {' | '.join(dataclasses.astuple(rows[name]))} |\n" for name in order if name in rows)
+        listed = (rows.get(name, Row(name, "", "", "", NEVER, "", "")) for name in order)
+        lines = "".join(f"| {' | '.join(dataclasses.astuple(it))} |\n" for it in listed)
         page.seek(0)
         page.write(before + TABLE_HEAD + lines + re.sub(r"\A(\|.*\n)*", "", rest))
         page.truncate()

@@ -9,6 +9,7 @@ import tempfile
 import unittest
 
 import canonical
+import proofs
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 STEP = "planted-faults"
@@ -75,6 +76,13 @@ class Proofs(unittest.TestCase):
                             ("deny.toml", r"^\[\[advisories\.ignore")):
             entries = re.findall(entry, (ROOT / name).read_text(), re.MULTILINE)
             self.assertIn(f"| `{name}` | {len(entries)} |", (ROOT / "docs/proofs.md").read_text())
+
+    def test_each_step_has_a_row_even_if_it_has_never_run(self):
+        self.assertEqual(self.prove(), 0)
+        steps = self.run_in_root("ci/check", "long", "--list")[1].split()
+        for root in (ROOT, self.root):
+            self.assertEqual(list(proofs.parse((root / "docs/proofs.md").read_text())), steps)
+        self.assertIn(f"{steps[0]} has never run", self.run_in_root("ci/check", "long", "--stale", steps[0])[1])
 
     def test_uncommitted_code_proves_nothing(self):
         self.write("src/new.rs", "")
