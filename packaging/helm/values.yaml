@@ -86,6 +86,10 @@ sasl:
   # Users who may do everything. The others need ACLs. Commands in a pod log in as the first that is also in `users`.
   superUsers: [admin]
 
+# Confluent's schema registry API on port 8081 of each broker, for clients in Kubernetes. It has the TLS, the users and the ACLs
+# of the brokers. With sasl.secret it needs tls.secret.
+schemaRegistry: false
+
 # Access from outside of the Kubernetes cluster, by one Service for each broker, and one for the first connection.
 outside:
   # NodePort or LoadBalancer. Empty: no access.

@@ -105,16 +105,11 @@ fn passwords_are_set_before_the_first_start_and_while_the_broker_runs() {
 #[test]
 fn tokens_are_accepted_before_and_after_the_authorization_server_changes_its_key() {
     let (scratch, server) = (TestDir::new("rotated-key"), AuthorizationServer::start());
-    let authorities = scratch.0.join("authorities.pem");
-    fs::write(&authorities, &server.certificate).unwrap();
-    let launch = Launch::new(&scratch).shards(1).set("sasl.enabled.mechanisms", "OAUTHBEARER");
-    let launch = launch.set("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT");
-    let launch = launch.set("sasl.oauthbearer.jwks.endpoint.url", server.url());
-    let launch = launch.set("org.apache.kafka.sasl.oauthbearer.allowed.urls", server.url());
-    let launch = launch.set("sasl.oauthbearer.allow.unverified.issuer", "true");
-    let launch = launch.set("sasl.oauthbearer.allow.unverified.audience", "true");
-    let launch = launch.set("admin.listen", "127.0.0.1:0").set("super.users", "User:alice");
-    let broker = launch.set("ssl.truststore.location", authorities.display()).start();
+    let broker = server
+        .trusted_by(&scratch)
+        .set("admin.listen", "127.0.0.1:0")
+        .set("super.users", "User:alice")
+        .start();
     let accepts = |token: &str| {
         let message = format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}");
         // A rejected token gets a response with the reason but no error code (RFC 7628, section 3.2.2).
@@ -210,16 +205,19 @@ fn connections_are_limited_by_address_and_in_all() {
     assert!(is_served(&mut open) && !is_served(&mut broker.client()));
 }
 
+/// A key with its own certificate for 127.0.0.1.
+pub(crate) fn self_signed(name: &str) -> KeyStore {
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a valid address");
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    let key = rcgen::KeyPair::generate().expect("there is randomness");
+    let certificate = params.self_signed(&key).expect("the key can sign");
+    KeyStore::from_bytes(name, (key.serialize_pem() + &certificate.pem()).into_bytes())
+}
+
 #[test]
 fn operators_log_in_by_their_certificates() {
     let scratch = TestDir::new("operator-certificates");
-    let [own, alice, bob, forged] = ["broker", "alice", "bob", "alice"].map(|name| {
-        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name.push(rcgen::DnType::CommonName, name);
-        let key = rcgen::KeyPair::generate().unwrap();
-        let bytes = (key.serialize_pem() + &params.self_signed(&key).unwrap().pem()).into_bytes();
-        KeyStore::from_bytes(name, bytes)
-    });
+    let [own, alice, bob, forged] = ["broker", "alice", "bob", "alice"].map(self_signed);
     let (key_store, trust_store) = (scratch.0.join("broker.pem"), scratch.0.join("clients.pem"));
     write_private_file(&key_store, own.bytes()).unwrap();
     fs::write(&trust_store, [alice.bytes(), bob.bytes()].concat()).unwrap();

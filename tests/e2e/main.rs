@@ -20,6 +20,7 @@ mod large_requests;
 mod mirrors;
 mod pipelines;
 mod profiles;
+mod registry;
 mod retention;
 mod settings;
 mod storage;

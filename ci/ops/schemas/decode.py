@@ -72,11 +72,13 @@ def serve_front(certificate):
 
 @contextlib.contextmanager
 def running_registry(broker):
-    environment = {**os.environ, **karapace_variables(broker.address, PORT + 2)}
-    command = [KARAPACE] if KARAPACE else [Path(sys.executable).with_name("registry"), REGISTRY]
-    log = broker.folder / "registry.log"
-    process = subprocess.Popen(command, env=environment, stdout=log.open("w"), stderr=subprocess.STDOUT)
     client = SchemaRegistryClient({"url": f"http://{REGISTRY}", "max.retries": 0})
+    if not KARAPACE:
+        yield client
+        return
+    environment = {**os.environ, **karapace_variables(broker.address, PORT + 2)}
+    log = broker.folder / "registry.log"
+    process = subprocess.Popen([KARAPACE], env=environment, stdout=log.open("w"), stderr=subprocess.STDOUT)
 
     def takes_schemas():
         assert process.poll() is None, log.read_text()
@@ -199,7 +201,7 @@ class Tests:
             return print("Karapace has no GUIDs")
         for old, new in (("avro", "avro-guid"), ("protobuf", "protobuf-guid")):
             for part in ("key", "value"):
-                # This registry names a GUID only with a version of a subject, so the serializers look that up.
+                # The serializers take the GUID from the latest version of their subject.
                 schema = self.registry.get_latest_version(f"{old}-{part}").schema
                 self.registry.register_schema(f"{new}-{part}", schema)
         self.registry.clear_caches()
@@ -227,8 +229,9 @@ class Tests:
         assert shown[-1]["decoded"] == '"0.07"', [it["note"] for it in shown]
         lines, notes = self.consume("hostile", "--json")
         assert [json.loads(line).get("value_note") for line in lines] == [it["note"] for it in shown], notes
-        children = Path(f"/proc/{self.broker.process.pid}/task").glob("*/children")
-        assert self.broker.is_alive() and not any(it.read_text() for it in children)
+        children = list(Path(f"/proc/{self.broker.process.pid}/task").glob("*/children"))
+        wait_for("the idle parser ends", lambda: not any(it.exists() and it.read_text() for it in children), 90, pause=1)
+        assert self.broker.is_alive()
 
     def registry_that_hangs_or_refuses(self):
         self.write("later", [self.prefix("later", record("Later", n="int")) + b"\2"] * 100)
@@ -265,6 +268,8 @@ def main():
     serve_front(authority.issue("registry"))
     settings = {"schema.registry.url": FRONT, "schema.registry.ssl.truststore.location": authority.certificate}
     broker.settings |= {**settings, "schema.registry.basic.auth.user.info": LOGIN}
+    if not KARAPACE:
+        broker.settings["schema.registry.listener"] = REGISTRY
     properties = broker.folder / "client.properties"
     properties.touch(0o600)
     properties.write_text("".join(f"{key}={value}\n" for key, value in {**settings, "basic.auth.user.info": LOGIN}.items()))
@@ -276,7 +281,7 @@ def main():
             print("==", test.__name__.replace("_", " "), flush=True)
             test()
         broker.stop()
-    print("ok, with", "Karapace" if KARAPACE else "the registry of franz-go")
+    print("ok, with", "Karapace" if KARAPACE else "the broker's own registry")
 
 
 if __name__ == "__main__":

@@ -201,6 +201,9 @@ resources:
 {{- $_ := set $own "listeners" "INSIDE://:9092,OUTSIDE://:9094" }}
 {{- $_ := set $own "listener.security.protocol.map" (printf "INSIDE:%s,OUTSIDE:%s" $protocol $protocol) }}
 {{- end }}
+{{- if and .Values.schemaRegistry (not .isCoordinator) }}
+{{- $_ := set $own "schema.registry.listener" "INSIDE://:8081" }}
+{{- end }}
 {{- if .Values.tls.secret }}
 {{- $_ := set $own "ssl.keystore.location" "/etc/ringlog/tls/tls.crt" }}
 {{- $_ := set $own "ssl.key.location" "/etc/ringlog/tls/tls.key" }}
@@ -254,6 +257,9 @@ resources:
 {{- end }}
 {{- if and .tls.peers (not .tls.secret) }}
 {{- fail "tls.peers needs tls.secret" }}
+{{- end }}
+{{- if and .schemaRegistry .sasl.secret (not .tls.secret) }}
+{{- fail "schemaRegistry with sasl.secret needs tls.secret, because HTTP sends the password itself" }}
 {{- end }}
 {{- if and .outside.type (not .sasl.secret) (not .outside.withoutLogin) }}
 {{- fail "everybody outside could read and delete all topics; set sasl.secret, or outside.withoutLogin to accept that" }}

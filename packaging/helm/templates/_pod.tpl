@@ -130,6 +130,9 @@ spec:
       ports:
         {{- if not .isCoordinator }}
         - {name: kafka, containerPort: 9092}
+        {{- if .Values.schemaRegistry }}
+        - {name: registry, containerPort: 8081}
+        {{- end }}
         {{- end }}
         - {name: peers, containerPort: 9093}
         {{- if .Values.outside.type }}

@@ -12,11 +12,11 @@ spec:
     # Commands in a broker's pod use the ports for clients and operators too.
     - from:
         - podSelector: {{- include "ringlog.allNodes" . | nindent 12 }}
-      ports: [{port: 9092}, {port: 9093}, {port: 9644}]
+      ports: [{port: 9092}, {port: 9093}, {port: 9644}{{ if .Values.schemaRegistry }}, {port: 8081}{{ end }}]
     {{- /* A rule with an empty list would let everybody in. */}}
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
-      ports: [{port: 9092}]
+      ports: [{port: 9092}{{ if $.Values.schemaRegistry }}, {port: 8081}{{ end }}]
     {{- end }}
     {{- with .Values.networkPolicy.operators }}
     - from: {{ toJson . }}

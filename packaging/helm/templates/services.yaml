@@ -16,6 +16,9 @@ spec:
   ports:
     {{- if not .isCoordinator }}
     - {name: kafka, port: 9092}
+    {{- if .Values.schemaRegistry }}
+    - {name: registry, port: 8081}
+    {{- end }}
     {{- end }}
     - {name: peers, port: 9093}
     - {name: admin, port: 9644}

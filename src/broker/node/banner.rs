@@ -12,11 +12,12 @@ pub(crate) struct Banner<'a> {
     pub(crate) was_clean: bool,
     /// The address for other nodes, if there are any.
     pub(crate) peers: Option<String>,
+    pub(crate) registry_port: Option<u16>,
 }
 
 impl Banner<'_> {
     pub(crate) fn text(self) -> String {
-        let Banner { conf, cluster_id, shards, was_clean, peers } = self;
+        let Banner { conf, cluster_id, shards, was_clean, peers, registry_port } = self;
         let restart = if was_clean { "" } else { " (after an unclean stop: logs were scanned)" };
         let mut text = format!(
             "ringlog {} node {} of cluster {}{restart}\n  {shards} shard(s), durability {}, data in {}",
@@ -35,6 +36,9 @@ impl Banner<'_> {
             };
             let voters = conf.layers.value("coordinator.voters").0;
             text.push_str(&format!("\n  peers: {peers}; {role} {voters}"));
+        }
+        if let Some((registry, port)) = conf.net.registry_listener.as_ref().zip(registry_port) {
+            text.push_str(&format!("\n  schema registry: {}", registry.url(&conf.net.listeners, port)));
         }
         conf.net.listeners.iter().for_each(|listener| text.push_str(&describe_listener(listener)));
         text

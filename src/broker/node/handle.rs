@@ -3,17 +3,26 @@
 //! A shard polls its queues only at its periodic tick, so operators cost it nothing between ticks. A new entry brings
 //! the tick forward, so an answer takes up to 5 ms. Each thread waits for its results, which bounds the queues.
 
+use crate::audit::Audit;
+use crate::proposals::Proposals;
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use ringlog_audit::Entry;
 use ringlog_base::{NodeId, ShardId};
+use ringlog_cluster::ClusterState;
+use ringlog_conf::HttpListener;
 use ringlog_peer::OperatorRequest;
-use ringlog_peer::query::{Answer, EncodedAnswer, NodeHandle, OperatorProof, OperatorRefusal, Query};
+use ringlog_peer::query::{
+    Answer, Done, EncodedAnswer, NodeHandle, OperatorProof, OperatorRefusal, Query, RegistryHandle,
+};
+use ringlog_registry::{Proposal, Refusal};
 use ringlog_rt::{RtWorld, TickTrigger};
 use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
 use ringlog_shard::Shard;
 use std::net::IpAddr;
-use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Entries that a shard takes from each of its queues in one tick.
@@ -35,6 +44,7 @@ enum Call {
         result: Sender<Vec<EncodedAnswer>>,
     },
     LogIn {
+        at: HttpListener,
         proof: OperatorProof,
         address: IpAddr,
         result: Sender<Result<(Principal, Sight), OperatorRefusal>>,
@@ -53,11 +63,32 @@ type Queue<T> = OnceLock<(Sender<T>, TickTrigger)>;
 pub(crate) struct Handle {
     queries: Vec<Queue<(Query, Sender<Answer>)>>,
     calls: Queue<Call>,
+    metadata: ArcSwapOption<ClusterState>,
+    proposals: Proposals,
+    audit: Option<Arc<Audit>>,
 }
 
 impl Handle {
-    pub(crate) fn new(shards: u16) -> Self {
-        Handle { queries: (0..shards).map(|_| Queue::new()).collect(), calls: Queue::new() }
+    pub(crate) fn new(shards: u16, audit: Option<Arc<Audit>>) -> Self {
+        let queries = (0..shards).map(|_| Queue::new()).collect();
+        Handle {
+            queries,
+            calls: Queue::new(),
+            metadata: ArcSwapOption::empty(),
+            proposals: Proposals::default(),
+            audit,
+        }
+    }
+
+    /// Makes the first shard publish the metadata from now on.
+    pub(crate) fn publish_metadata(self: &Arc<Self>, shard: &Shard) {
+        let this = self.clone();
+        shard.observe_metadata(Box::new(move |state| this.metadata.store(Some(state))));
+    }
+
+    /// Runs on the first shard, until that ends.
+    pub(crate) async fn serve_proposals(self: Arc<Self>, shard: Shard, world: RtWorld) {
+        self.proposals.serve(&shard, &world).await;
     }
 
     /// Makes a shard serve its queues from now on, and call `on_tick` before that.
@@ -127,8 +158,8 @@ fn begin<T, R>(queue: &Queue<T>, entry: impl FnOnce(Sender<R>) -> T) -> Receiver
 async fn perform(shard: Shard, call: Call) {
     match call {
         Call::AskOtherBrokers { query, result } => drop(result.send(shard.ask_other_brokers(&query).await)),
-        Call::LogIn { proof, address, result } => {
-            drop(result.send(shard.log_in(&proof, &address.to_string()).await))
+        Call::LogIn { at, proof, address, result } => {
+            drop(result.send(shard.log_in(at, &proof, &address.to_string()).await))
         }
         Call::Relay { to, request, result } => drop(result.send(shard.relay(to, request).await)),
     }
@@ -154,8 +185,13 @@ impl NodeHandle for Handle {
         }
     }
 
-    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<(Principal, Sight), OperatorRefusal> {
-        let pending = begin(&self.calls, |result| Call::LogIn { proof, address, result });
+    fn log_in(
+        &self,
+        at: HttpListener,
+        proof: OperatorProof,
+        address: IpAddr,
+    ) -> Result<(Principal, Sight), OperatorRefusal> {
+        let pending = begin(&self.calls, |result| Call::LogIn { at, proof, address, result });
         pending.recv_timeout(CALL_TIMEOUT).unwrap_or(Err(OperatorRefusal::Unavailable))
     }
 
@@ -168,6 +204,31 @@ impl NodeHandle for Handle {
             .map(|it| it.recv_timeout(CALL_TIMEOUT).ok().filter(|frame| !frame.is_empty()))
             .collect()
     }
+
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        self.metadata.load_full()
+    }
+}
+
+impl RegistryHandle for Handle {
+    fn propose(&self, proposal: Proposal, done: Done<Result<(), Refusal>>) {
+        self.proposals.add(proposal, done);
+    }
+
+    fn announce(&self, entry: Entry) -> Option<u64> {
+        self.audit.as_ref().map(|audit| audit.announce(vec![entry]))
+    }
+
+    fn audit(&self, entry: Option<Entry>, announced: Option<u64>) -> bool {
+        self.audit.as_ref().is_some_and(|audit| audit.write(Vec::from_iter(entry), announced))
+    }
+
+    fn when_audited(&self, done: Done<()>) {
+        match &self.audit {
+            Some(audit) => audit.when_written(done),
+            None => done(()),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +238,7 @@ mod tests {
 
     #[test]
     fn every_shard_answers_at_its_tick() {
-        let handle = Handle::new(2);
+        let handle = Handle::new(2, None);
         let ask = || (&handle as &dyn NodeHandle).ask(&Query::Apis);
         let answer = |shard| Answer::Rebalances { now_ms: i64::from(shard), list: Vec::new() };
         assert_eq!(ask(), [Answer::NotYet, Answer::NotYet], "the shards haven't started");

@@ -17,6 +17,7 @@
 //! | `initial` | creates the users and topics that the configuration names |
 //! | `restore` | begins the restore that the command line has prepared |
 //! | `handle` | takes the queries of operators to the shards |
+//! | `proposals` | takes the changes of the schema registry to the first shard |
 //! | `answers`, `activity`, `watch`, `clock` | a shard's answers to them |
 //! | `chronicle`, `starts`, `recent_log`, `dir_watch` | what a node remembers and watches for a diagnosis |
 
@@ -37,6 +38,7 @@ mod log_dirs;
 mod mount_points;
 mod named_files;
 pub mod new_users;
+mod proposals;
 mod recent_log;
 pub mod restore;
 mod shard_counts;

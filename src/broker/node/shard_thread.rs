@@ -71,6 +71,8 @@ pub(crate) struct ShardContext {
     pub(crate) objects: Option<StoreClient>,
     /// Passes operators' queries to the shards.
     pub(crate) handle: Arc<Handle>,
+    /// The port of the schema registry's listener, if there is one.
+    pub(crate) registry_port: OnceLock<u16>,
     pub(crate) was_clean: bool,
     pub(crate) has_crashed: bool,
     /// Stops all shards.
@@ -382,6 +384,11 @@ async fn prepare_and_serve(
     }
     if shard.is_first() {
         world.spawn(limits_task(shard.clone(), world.clone(), ctx.limiter.clone()));
+        // The initial users and the ACLs exist now, so the schema registry opens together with the listeners.
+        ctx.handle.publish_metadata(shard);
+        if ctx.registry_port.get().is_some() {
+            world.spawn(ctx.handle.clone().serve_proposals(shard.clone(), world.clone()));
+        }
     }
     let closed = Rc::new(Cell::new(ctx.clients.len()));
     for (number, clients) in ctx.clients.iter().enumerate() {
@@ -424,6 +431,7 @@ fn announce(ctx: &ShardContext) {
         shards: ctx.shards,
         was_clean: ctx.was_clean,
         peers,
+        registry_port: ctx.registry_port.get().copied(),
     };
     ctx.opening.finish();
     print_line(&banner.text());

@@ -15,11 +15,11 @@ use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
 use ringlog_base::memory::PoolKind;
 
 use ringlog_conf::loggers::LogControl;
-use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, connection_limits};
+use ringlog_conf::{BrokerConf, FlushScopeChoice, HttpListener, Listener, connection_limits};
 use ringlog_io::FlushScope;
 use ringlog_metrics::Registry;
 use ringlog_objects::StoreClient;
-use ringlog_peer::query::NodeHandle;
+use ringlog_peer::query::RegistryHandle;
 use ringlog_rt::{
     ConnectionLimiter, NOTIFY_SOCKET, RtConf, ServiceManager, TlsConfig, print_line, read_private_file,
 };
@@ -69,6 +69,7 @@ impl Node {
         let mut rt = runtime_conf(&conf, (shards, owners), &paths, &metrics);
         rt.receive_memory = pools.of(PoolKind::Requests).clone();
         (rt.peer_tls, rt.dir_states) = (peer_tls.flatten(), Some(dirs.state.clone()));
+        let audit = Audit::start(conf.node_id, &paths, conf.audit_bytes)?;
         let ctx = Arc::new(ShardContext {
             log_dirs: dirs.state.clone(),
             cluster_id: dirs.used[0].identity.cluster_id.clone(),
@@ -85,7 +86,7 @@ impl Node {
             stop: rt.stop.clone(),
             rejection: OnceLock::new(),
             service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
-            audit: Audit::start(conf.node_id, &paths, conf.audit_bytes)?,
+            registry_port: OnceLock::new(),
             start_barrier: StartBarrier::new(paths),
             opening: Opening::default(),
             metrics,
@@ -103,7 +104,8 @@ impl Node {
                 .filter(|_| conf.cluster.roles.broker)
                 .map(StoreClient::start)
                 .transpose()?,
-            handle: Arc::new(Handle::new(shards)),
+            handle: Arc::new(Handle::new(shards, audit.clone())),
+            audit,
             conf,
             log,
             recent_log,
@@ -131,18 +133,18 @@ impl Node {
 
     /// Returns the handle through which other threads query the shards. Shards answer `NotYet` until they have started.
     #[must_use]
-    pub fn handle(&self) -> Arc<dyn NodeHandle> {
+    pub fn handle(&self) -> Arc<dyn RegistryHandle> {
         self.ctx.handle.clone()
     }
 
-    /// The certificates for `admin.listen`, if operators log in with TLS. Changed certificates arrive on the channel.
+    /// The certificates for an HTTP listener, if it has TLS. Changed certificates arrive on the channel.
     ///
     /// # Errors
     /// What is wrong with the certificates, for the operator.
-    pub fn admin_tls(&self) -> Result<Option<(TlsConfig, Receiver<TlsConfig>)>, String> {
+    pub fn http_tls(&self, of: HttpListener) -> Result<Option<(TlsConfig, Receiver<TlsConfig>)>, String> {
         let net = &self.ctx.conf.net;
-        let Some(login) = net.admin_listen.as_ref().and(net.admin_login) else { return Ok(None) };
-        let listener = Listener { name: "admin.listen".to_owned(), ..net.listeners[login.listener].clone() };
+        let Some(login) = of.login(net) else { return Ok(None) };
+        let listener = Listener { name: of.key().to_owned(), ..net.listeners[login.listener].clone() };
         let Some((files, tls)) = Certificates::load(&listener)? else { return Ok(None) };
         let (updates, newer) = channel();
         // The listener whose certificate this is reports the end already.
@@ -150,12 +152,13 @@ impl Node {
         Ok(Some((tls, newer)))
     }
 
-    /// Runs the shards until the process is asked to stop.
+    /// Runs the shards until the process is asked to stop. `registry_port` is for the banner.
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn run(self) -> Result<(), String> {
+    pub fn run(self, registry_port: Option<u16>) -> Result<(), String> {
         let ctx = self.ctx.clone();
+        registry_port.inspect(|port| _ = ctx.registry_port.set(*port));
         starts::record_panics(&ctx.start_barrier.dirs()[0]);
         ctx.dir_watch.start(ctx.start_barrier.dirs())?;
         let shard_main = move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh);

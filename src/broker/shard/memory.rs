@@ -18,12 +18,18 @@ pub struct MemoryReport {
     used_bytes: [Cell<usize>; PoolKind::ALL.len()],
     /// For each pool, the number of refused allocations at the last warning, and the earliest time of the next warning.
     warned: [Cell<(u64, Duration)>; PoolKind::ALL.len()],
+    has_too_many_schemas: Cell<bool>,
 }
 
 impl Shard {
     #[must_use]
     pub fn memory_report(&self) -> MemoryReport {
-        MemoryReport { shard: self.clone(), used_bytes: Default::default(), warned: Default::default() }
+        MemoryReport {
+            shard: self.clone(),
+            used_bytes: Default::default(),
+            warned: Default::default(),
+            has_too_many_schemas: Cell::default(),
+        }
     }
 }
 
@@ -48,7 +54,23 @@ impl MemoryReport {
             node.pool(kind).resize(self.used_bytes[kind as usize].replace(bytes), bytes);
         }
         if node.is_first() {
+            self.count_schemas();
             self.warn_of_refusals();
+        }
+    }
+
+    /// The schemas exceed their limit on a node that has joined with less memory than the others, or has been given less.
+    fn count_schemas(&self) {
+        let (node, kind) = (&self.shard.0.node, PoolKind::Schemas);
+        let used_bytes = node.view().read().registry().memory_bytes();
+        node.pool(kind).resize(self.used_bytes[kind as usize].replace(used_bytes), used_bytes);
+        let limit_bytes = node.conf().memory.schemas_bytes_max;
+        if !self.has_too_many_schemas.replace(used_bytes > limit_bytes) && used_bytes > limit_bytes {
+            tracing::warn!(
+                used_bytes,
+                limit_bytes,
+                "the schemas take more than an eighth of this node's memory.bytes: raise that, or delete schemas"
+            );
         }
     }
 

@@ -4,9 +4,9 @@
 use super::Shard;
 use bytes::Bytes;
 use ringlog_base::{ConnectionLimits, NodeId, Offset, SortedMap, TopicId, TopicPartition};
-use ringlog_cluster::{Command, CommandOutcome, NewTopic};
+use ringlog_cluster::{ClusterState, Command, CommandOutcome, NewTopic};
 use ringlog_conf::topic::Tiering;
-use ringlog_conf::{InitialTopic, connection_limits};
+use ringlog_conf::{HttpListener, InitialTopic, connection_limits};
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::layout::LogPosition;
@@ -20,6 +20,7 @@ use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
 use ringlog_security::sasl::{ScramCredential, ScramMechanism};
 use ringlog_shard_partitions::reports;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Shard {
@@ -123,6 +124,11 @@ impl Shard {
         outcome
     }
 
+    /// See `MetadataView::observe`.
+    pub fn observe_metadata(&self, observer: Box<dyn Fn(Arc<ClusterState>)>) {
+        self.0.node.view().observe(observer);
+    }
+
     /// The commands that tell the cluster which users this broker declares. `None` while the cluster's version is too old.
     #[must_use]
     pub fn declare_users(&self) -> Option<Vec<Command>> {
@@ -177,17 +183,17 @@ impl Shard {
         self.0.peers.relay(to, request).await
     }
 
-    /// Authenticates an operator who requests an admin page from `host`, and checks that the user may describe the
-    /// cluster.
+    /// Authenticates a client of an HTTP listener at `host`, and finds out what it may see.
     ///
     /// # Errors
     /// Why the page is refused.
     pub async fn log_in(
         &self,
+        at: HttpListener,
         proof: &OperatorProof,
         host: &str,
     ) -> Result<(Principal, Sight), OperatorRefusal> {
-        self.0.requests.logins().log_in_operator(proof, host).await
+        self.0.requests.logins().log_in_operator(at, proof, host).await
     }
 
     /// Returns the answers of all shards of the other brokers.

@@ -88,11 +88,12 @@ pub enum PoolKind {
     Compaction,
     Work,
     Remote,
+    Schemas,
 }
 
 impl PoolKind {
     /// All kinds, in the order of their declaration, with their names in metrics and logs.
-    pub const ALL: [(PoolKind, &'static str); 16] = [
+    pub const ALL: [(PoolKind, &'static str); 17] = [
         (PoolKind::Cache, "cache"),
         (PoolKind::Appends, "appends"),
         (PoolKind::Requests, "requests"),
@@ -109,12 +110,15 @@ impl PoolKind {
         (PoolKind::Compaction, "compaction"),
         (PoolKind::Work, "work"),
         (PoolKind::Remote, "remote"),
+        (PoolKind::Schemas, "schemas"),
     ];
 
     /// What the pool may use the common memory for.
     fn borrower(self) -> Option<Borrower> {
         match self {
-            PoolKind::Groups | PoolKind::Transactions | PoolKind::Producers => Some(Borrower::State),
+            PoolKind::Groups | PoolKind::Transactions | PoolKind::Producers | PoolKind::Schemas => {
+                Some(Borrower::State)
+            }
             PoolKind::Requests | PoolKind::LargeBatches => Some(Borrower::Buffers),
             _ => None,
         }

@@ -1,7 +1,9 @@
 //! The admin HTTP endpoint: its address, and how operators log in.
 
+use super::broker::NetSettings;
 use super::layers::{ConfigLayers, ValueSource};
 use super::listeners::Listener;
+use super::registry_listener::RegistryListener;
 
 /// The address of the admin HTTP endpoint, which serves metrics, health checks and other pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,15 +67,63 @@ impl AdminListen {
     }
 }
 
-/// How operators on other machines log in.
+/// The listeners that speak HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AdminLogin {
-    /// The index of the client listener whose certificates and SASL mechanisms the admin endpoint uses.
+pub enum HttpListener {
+    Admin,
+    Registry,
+}
+
+impl HttpListener {
+    /// The name of its setting.
+    #[must_use]
+    pub fn key(self) -> &'static str {
+        match self {
+            HttpListener::Admin => AdminListen::KEY,
+            HttpListener::Registry => RegistryListener::KEY,
+        }
+    }
+
+    /// `None` if nobody logs in there.
+    #[must_use]
+    pub fn login(self, net: &NetSettings) -> Option<HttpLoginSettings> {
+        match self {
+            HttpListener::Admin => net.admin_listen.as_ref().and(net.admin_login).map(|it| it.login),
+            HttpListener::Registry => net.registry_listener.as_ref().map(|it| it.login),
+        }
+    }
+}
+
+/// How the clients of an HTTP listener log in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HttpLoginSettings {
+    /// The index of the client listener whose certificates and SASL mechanisms are used.
     pub listener: usize,
     pub accepts_passwords: bool,
     /// Whether clients on a loopback address may send a password. That needs no TLS, because no network sees it.
     pub accepts_local_passwords: bool,
     pub accepts_tokens: bool,
+}
+
+impl HttpLoginSettings {
+    pub(super) fn like(position: usize, listener: &Listener) -> Self {
+        // HTTP Basic authentication sends the password itself. Without TLS, that would defeat the purpose of SCRAM.
+        let has_password =
+            |name: &String| name == "PLAIN" || name.starts_with("SCRAM-") && listener.tls.is_some();
+        let mechanisms = || listener.sasl.iter().flat_map(|sasl| &sasl.mechanisms);
+        HttpLoginSettings {
+            listener: position,
+            accepts_passwords: mechanisms().any(has_password),
+            accepts_local_passwords: mechanisms().any(|name| name == "PLAIN" || name.starts_with("SCRAM-")),
+            accepts_tokens: listener.sasl.as_ref().is_some_and(|sasl| sasl.tokens.is_some()),
+        }
+    }
+}
+
+/// How operators on other machines log in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AdminLogin {
+    pub login: HttpLoginSettings,
     /// Whether metrics need no login.
     pub metrics_are_public: bool,
 }
@@ -95,15 +145,8 @@ impl AdminLogin {
             }
             return None;
         };
-        // HTTP Basic authentication sends the password itself. Without TLS, that would defeat the purpose of SCRAM.
-        let has_password =
-            |name: &String| name == "PLAIN" || name.starts_with("SCRAM-") && listener.tls.is_some();
-        let mechanisms = || listener.sasl.iter().flat_map(|sasl| &sasl.mechanisms);
         Some(AdminLogin {
-            listener: position,
-            accepts_passwords: mechanisms().any(has_password),
-            accepts_local_passwords: mechanisms().any(|name| name == "PLAIN" || name.starts_with("SCRAM-")),
-            accepts_tokens: listener.sasl.as_ref().is_some_and(|sasl| sasl.tokens.is_some()),
+            login: HttpLoginSettings::like(position, listener),
             metrics_are_public: layers.value("admin.metrics.public").0 == "true",
         })
     }
@@ -130,7 +173,7 @@ mod tests {
                 layers.set(key, value, ValueSource::Flag("--set".into()));
             }
             let conf = crate::BrokerConf::check(layers, 1 << 30).map_err(drop)?;
-            Ok(conf.net.admin_login.map(|login| (login.listener, login.accepts_passwords)))
+            Ok(conf.net.admin_login.map(|AdminLogin { login, .. }| (login.listener, login.accepts_passwords)))
         };
         let all = "SSL://h:1,SASL_PLAINTEXT://h:2,SASL_SSL://h:3";
         assert_eq!(login("PLAINTEXT://h:1,SSL://h:2", ""), Ok(None));

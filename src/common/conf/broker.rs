@@ -9,6 +9,7 @@ use super::initial::InitialState;
 use super::layers::ConfigLayers;
 use super::listeners::{Listener, listeners};
 use super::memory::{MemoryDemands, MemorySettings};
+use super::registry_listener::RegistryListener;
 use super::remote::RemoteSettings;
 use super::schema_registry::SchemaRegistrySettings;
 use super::unused::unused_overrides;
@@ -83,6 +84,7 @@ pub struct NetSettings {
     pub admin_listen: Option<AdminListen>,
     /// How operators log in; `None` if no listener authenticates its clients.
     pub admin_login: Option<AdminLogin>,
+    pub registry_listener: Option<RegistryListener>,
     /// Largest request in bytes.
     pub request_bytes_max: usize,
     /// Time after which an idle connection is closed.
@@ -259,6 +261,7 @@ impl BrokerConf {
         problems.extend(super::log_dirs::problem(&layers));
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         problems.extend(LocalClients::problem(&layers, admin_login.is_some(), authorizer.is_some()));
+        let registry_listener = RegistryListener::of(&layers, &listeners, &mut problems);
         let schema_registry = SchemaRegistrySettings::of(&layers, &mut problems);
         let remote = RemoteSettings::of(&layers, cluster.has_peers(), &mut problems);
         let initial = InitialState::of(&layers, cluster.has_peers(), &mut problems);
@@ -293,7 +296,7 @@ impl BrokerConf {
             authorizer,
             delegation_tokens: DelegationTokenSettings::read(&layers),
             schema_registry,
-            net: net_settings(&int, &layers, listeners, admin_login),
+            net: net_settings(&int, &layers, listeners, admin_login, registry_listener),
             topics: topic_settings(&int, &layers),
             groups: group_conf(&int, &layers),
             transactions: transaction_conf(&int),
@@ -317,6 +320,7 @@ fn net_settings(
     layers: &ConfigLayers,
     listeners: Vec<Listener>,
     admin_login: Option<AdminLogin>,
+    registry_listener: Option<RegistryListener>,
 ) -> NetSettings {
     let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
     // A controller-only node has no listeners that would show whether clients log in. It assumes that they do if the
@@ -329,6 +333,7 @@ fn net_settings(
         own_network: OwnNetwork::default(),
         admin_listen: AdminListen::of(layers, is_secured),
         admin_login,
+        registry_listener,
         request_bytes_max: size("socket.request.max.bytes"),
         idle_max: Duration::from_millis(int("connections.max.idle.ms").unsigned_abs()),
         fetch_bytes_max: size("fetch.max.bytes"),
@@ -421,6 +426,7 @@ fn memory(
         request_bytes_max: size("socket.request.max.bytes"),
         compaction_bytes: size("log.cleaner.dedupe.buffer.size"),
         has_peers,
+        has_registry: !layers.value(RegistryListener::KEY).0.is_empty() && !listeners.is_empty(),
         has_store: !layers.value(RemoteSettings::URL).0.is_empty(),
         has_tls: listeners.iter().any(|listener| listener.tls.is_some()),
     })

@@ -29,6 +29,7 @@ mod processors;
 mod properties;
 #[cfg(test)]
 mod reference;
+mod registry_listener;
 mod remote;
 mod schema_registry;
 pub mod share;
@@ -38,7 +39,7 @@ mod tokens;
 pub mod topic;
 mod unused;
 
-pub use admin::{AdminListen, AdminLogin, LocalClients};
+pub use admin::{AdminListen, AdminLogin, HttpListener, HttpLoginSettings, LocalClients};
 pub use arrival::{OwnNetwork, PUBLISHED_KEY};
 pub use authorizer::AuthorizerSettings;
 pub use broker::{
@@ -61,6 +62,7 @@ pub use listeners::{ClientAuth, Listener, SaslSettings, SecurityProtocol, TlsSet
 pub use memory::MemorySettings;
 pub use processors::processor_list;
 pub use properties::parse_properties;
+pub use registry_listener::RegistryListener;
 pub use remote::RemoteSettings;
 pub use schema_registry::SchemaRegistrySettings;
 pub use tokens::{KeyServer, KeySource, TokenSettings};

@@ -1,5 +1,6 @@
 //! Divides `memory.bytes` into pools. `docs/guide/memory.md` has the same table for operators.
 
+use ringlog_base::limits::PARSER_BYTES_MAX;
 use ringlog_base::memory::{PoolKind, Pools};
 
 const MIB: usize = 1 << 20;
@@ -27,6 +28,8 @@ pub(super) struct MemoryDemands {
     pub(super) has_tls: bool,
     /// Whether `remote.storage.url` is set.
     pub(super) has_store: bool,
+    /// Whether `schema.registry.listener` is set.
+    pub(super) has_registry: bool,
 }
 
 /// Groups, transactions and producers each keep this fraction (1/4) of their share as their floor. The rest is common
@@ -68,6 +71,10 @@ pub struct MemorySettings {
     work_bytes: usize,
     /// Uploads to the object store, and what was downloaded from it.
     remote_bytes: usize,
+    /// The most that the schema registry's state may take. It has no floor, because most clusters have few schemas.
+    pub schemas_bytes_max: usize,
+    /// The child process that parses schemas.
+    parser_bytes: usize,
     /// The memory that pools borrow beyond their floors.
     pub common_bytes: usize,
 }
@@ -104,6 +111,8 @@ impl MemorySettings {
                 0 => share(3).clamp(4 * MIB, 1024 * MIB),
                 configured => configured,
             },
+            schemas_bytes_max: total / 8,
+            parser_bytes: if demands.has_registry { PARSER_BYTES_MAX } else { 0 },
             work_bytes: share(1).max(MIB),
             remote_bytes: match demands {
                 MemoryDemands { has_store: true, .. } => share(12).clamp(32 * MIB, 4096 * MIB),
@@ -132,15 +141,18 @@ impl MemorySettings {
             PoolKind::FetchSessions => self.fetch_session_bytes,
             PoolKind::Connections => self.connections_max * self.connection_bytes,
             PoolKind::Compaction => self.compaction_bytes,
+            PoolKind::Schemas => 0,
             PoolKind::Work => self.work_bytes,
             PoolKind::Remote => self.remote_bytes,
         }
     }
 
-    /// The sum of all floors and the common memory. It exceeds `total_bytes` if the pools' minimum sizes don't fit.
+    /// The sum of all floors, the common memory and the parser. It exceeds `total_bytes` if the pools' minimum sizes don't fit.
     #[must_use]
     pub fn sum_of_limits(&self) -> usize {
-        PoolKind::ALL.iter().fold(self.common_bytes, |sum, (kind, _)| sum.saturating_add(self.floor(*kind)))
+        PoolKind::ALL.iter().fold(self.common_bytes + self.parser_bytes, |sum, (kind, _)| {
+            sum.saturating_add(self.floor(*kind))
+        })
     }
 
     /// Creates the empty pools of a broker.
@@ -161,6 +173,7 @@ mod tests {
         has_peers: true,
         has_tls: false,
         has_store: false,
+        has_registry: false,
     };
 
     #[test]
@@ -170,6 +183,19 @@ mod tests {
                 let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
                 assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");
             }
+        }
+    }
+
+    #[test]
+    fn the_schemas_and_their_parser_fit_into_the_total() {
+        for mib in [64, 256, 4096] {
+            let memory = MemorySettings::divide(MemoryDemands {
+                total_bytes: mib * MIB,
+                has_registry: true,
+                ..CLUSTER
+            });
+            assert!(memory.schemas_bytes_max < memory.common_bytes, "{memory:?}");
+            assert!(mib < 4096 || memory.sum_of_limits() == mib * MIB, "{memory:?}");
         }
     }
 

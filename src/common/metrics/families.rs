@@ -99,6 +99,9 @@ families! {
         "End of the certificate that a listener uses, since 1970.";
     Gauge OLDEST_TRANSACTION = "oldest_transaction_seconds",
         "Age of the oldest open transaction that this broker coordinates; 0 if none is open.";
+    Gauge SCHEMA_VERSIONS = "schema_versions", "Versions in the schema registry, with the soft-deleted ones.";
+    Gauge SCHEMA_MEMORY = "schema_memory_bytes", "Memory that the schema registry takes on each node.";
+    Gauge SCHEMA_MEMORY_LIMIT = "schema_memory_limit_bytes", "The limit of that memory: an eighth of the smallest memory.bytes of all brokers.";
     Gauge MEMORY_USED = "memory_used_bytes", "Memory in use, by pool.";
     Gauge MEMORY_LIMIT = "memory_limit_bytes", "The part of memory.bytes that a pool may use now: its floor, and what it can borrow.";
     Counter MEMORY_REFUSALS = "memory_refusals_total",

@@ -1,6 +1,6 @@
-//! Metrics of the whole node, which only the first shard updates.
+//! Metrics of the whole node, which the first shard updates. The schema registry's thread counts its requests.
 
-use super::counter::Gauge;
+use super::counter::{Counter, Gauge};
 use super::table::{Metric, metric, table};
 
 table! {
@@ -19,6 +19,9 @@ table! {
         "Replicas that auto.balance still has to move. Only the active controller counts them.";
     Gauge disk_size_bytes = "Size of the file system that has the data directory, or the fullest of several.";
     Gauge disk_free_bytes = "Free space of that file system.";
+    Counter schema_requests_total = "Requests to the schema registry's listener.";
+    Counter schema_requests_refused_total = "Those that got a status from 400 to 499, such as an unknown subject or an incompatible schema.";
+    Counter schema_requests_failed_total = "Those that got a status from 500 on, mostly for lack of an active controller.";
 }
 
 /// The cluster as the active controller sees it.

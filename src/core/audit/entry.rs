@@ -5,6 +5,7 @@ use ringlog_base::escape::printable_json;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::pin::Pin;
+use std::time::Duration;
 
 /// Clients control the length of names and details, so longer ones are truncated.
 const NAME_BYTES_MAX: usize = 1024;
@@ -137,6 +138,9 @@ impl Entry {
         format!("{}\n", printable_json(&serde_json::to_string(&self).expect("an entry has only text keys")))
     }
 }
+
+/// The longest that a request waits for its lines. A hung disk must not block requests that don't need it.
+pub const PATIENCE: Duration = Duration::from_millis(400);
 
 /// Completes when some lines are durable, or when their disk has taken too long.
 pub type Written = Pin<Box<dyn Future<Output = ()>>>;

@@ -12,5 +12,5 @@ mod entry;
 
 pub use bursts::Bursts;
 pub use commands::{Entries, of_acl, of_command, with_codes, with_outcome};
-pub use entry::{AuditLog, Author, Entry, Page, Stream, Written};
+pub use entry::{AuditLog, Author, Entry, PATIENCE, Page, Stream, Written};
 pub use serde_json::{Value, json};

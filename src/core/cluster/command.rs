@@ -219,6 +219,11 @@ pub enum Command {
         broker: NodeId,
         count: u64,
     },
+    /// Note the memory that a broker has for the schema registry. It needs `MetadataVersion::V0_5`.
+    LimitSchemas {
+        broker: NodeId,
+        bytes: u64,
+    },
     /// Note the users that a broker's configuration names, and remove those that it no longer names.
     DeclareUsers {
         broker: NodeId,

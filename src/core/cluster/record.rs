@@ -34,6 +34,8 @@ pub enum MetadataRecord {
     Losses { partition: TopicPartition, losses: Vec<crate::Loss> },
     /// The most replicas that a broker has memory for.
     ReplicasMax { id: NodeId, count: u64 },
+    /// Sets the memory that a broker has for the schema registry. It needs `MetadataVersion::V0_5`.
+    SchemasMax { id: NodeId, bytes: u64 },
     /// The user who created something, and how much it counts towards that user's share. It follows the record that
     /// creates the subject.
     Author { subject: crate::Authored, author: crate::Author, amount: u64 },
@@ -128,6 +130,7 @@ impl MetadataRecord {
             | MetadataRecord::DirStamps { .. }
             | MetadataRecord::Losses { .. }
             | MetadataRecord::ReplicasMax { .. }
+            | MetadataRecord::SchemasMax { .. }
             | MetadataRecord::Author { .. }
             | MetadataRecord::DeclaredUsers { .. }
             | MetadataRecord::BrokerConfigs { .. }
@@ -308,6 +311,7 @@ mod tests {
         let author = crate::Author { user: "u".into(), host: "h".into() };
         let of_users = vec![
             MetadataRecord::ReplicasMax { id: NodeId(1), count: 2 },
+            MetadataRecord::SchemasMax { id: NodeId(1), bytes: 2 },
             MetadataRecord::DeclaredUsers { id: NodeId(1), users: [("u".into(), true)].into() },
             MetadataRecord::Author { subject: crate::Authored::Letters("g".into()), author, amount: 3 },
         ];

@@ -228,6 +228,12 @@ impl Registry {
         self.digest
     }
 
+    /// The number of versions, with the soft-deleted ones.
+    #[must_use]
+    pub fn version_count(&self) -> usize {
+        self.versions.len()
+    }
+
     /// An estimate of what the registry costs each node.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {

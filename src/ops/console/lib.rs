@@ -99,7 +99,11 @@ impl Console {
             "topic" => topic::describe(&cluster, query),
             "messages" => {
                 let mut schemas = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-                let messages = messages::read(&cluster, query, &self.work_memory, schemas.as_mut());
+                let (sight, topic) = (sight.clone(), query.get("topic").unwrap_or_default());
+                let schemas = schemas
+                    .as_mut()
+                    .and_then(|it| it.for_reader(topic, Box::new(move |it| sight.has_topic(it))));
+                let messages = messages::read(&cluster, query, &self.work_memory, schemas);
                 return Some(messages.map_or_else(|problem| answer(Err(problem)), Page::json));
             }
             "groups" => groups::list(&cluster, sight),

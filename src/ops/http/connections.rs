@@ -15,12 +15,16 @@ use tokio::task::{AbortHandle, Id};
 /// Maximum number of connections whose request hasn't arrived.
 pub(super) const IDLE_MAX: usize = 256;
 
-/// Maximum number of connections that are being answered. Each may hold a large page.
+/// Maximum number of connections that are being answered with a page. Each may hold a large page.
 pub(super) const ANSWERED_MAX: usize = 64;
 
 /// The connections, the oldest first. Clones share the list.
-#[derive(Clone, Default)]
-pub(super) struct OpenConnections(Arc<Mutex<Vec<Connection>>>);
+#[derive(Clone)]
+pub(super) struct OpenConnections {
+    list: Arc<Mutex<Vec<Connection>>>,
+    /// Maximum number of connections whose request has arrived.
+    answered_max: usize,
+}
 
 struct Connection {
     task: AbortHandle,
@@ -37,8 +41,12 @@ impl Connection {
 }
 
 impl OpenConnections {
+    pub(super) fn new(answered_max: usize) -> Self {
+        OpenConnections { list: Arc::default(), answered_max }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<Connection>> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.list.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|connection| !connection.task.is_finished());
         open
     }
@@ -55,7 +63,7 @@ impl OpenConnections {
     /// that queue.
     pub(super) fn begin_request(&self, task: Id, route: &'static str) -> Arc<Semaphore> {
         let mut open = self.lock();
-        make_room(&mut open, ANSWERED_MAX, |connection| connection.request.is_some());
+        make_room(&mut open, self.answered_max, |connection| connection.request.is_some());
         let at = open.iter().position(|connection| connection.task.id() == task);
         let group = at.map(|at| (open[at].source, Some(route)));
         let same = open.iter().find(|other| Some(other.group()) == group).and_then(|it| it.request.as_ref());
@@ -93,7 +101,7 @@ mod tests {
     #[test]
     fn an_address_that_asks_for_many_pages_evicts_no_other_address() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let open = OpenConnections::default();
+        let open = OpenConnections::new(ANSWERED_MAX);
         let ask = |host: u8, route| {
             let task = runtime.spawn(std::future::pending::<()>());
             open.add(task.abort_handle(), IpAddr::from([10, 0, 0, host]).into());

@@ -1,5 +1,5 @@
-//! The HTTP service for operators: health checks, metrics and other pages. It runs on threads of its own, so no shard
-//! is blocked, whatever its clients do.
+//! The HTTP service for operators, with health checks, metrics and other pages, and the one for the schema registry's
+//! clients. They run on threads of their own, so no shard is blocked, whatever their clients do.
 //!
 //! | file | content |
 //! |---|---|
@@ -8,7 +8,9 @@
 //! | `sender` | who sends a request, and what that client may do |
 //! | `login` | how clients on other machines prove who they are |
 //! | `server` | listeners and connections |
+//! | `api` | the same for programs that send many requests |
 
+mod api;
 mod connections;
 mod login;
 mod page;
@@ -18,6 +20,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
+pub use api::{Api, ApiRequest, ApiResponse, ApiServer, ApiSettings, UNCOUNTED_BYTES_MAX};
 pub use login::{Credentials, LoginError, Logins, PASSWORD_CHALLENGE, ServerTls, User};
 pub use page::{Page, PageRequest};
 pub use routes::{Audience, Route};

@@ -4,7 +4,9 @@
 
 use super::page::Page;
 use hyper::StatusCode;
+use ringlog_base::memory::Holder;
 use ringlog_base::{SortedMap, Source};
+use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -49,6 +51,18 @@ pub struct User {
     pub can_sign_out: bool,
 }
 
+impl User {
+    /// Who the memory of the user's requests is billed to. Clients without a login are told apart by their addresses.
+    #[must_use]
+    pub fn holder(&self) -> Holder {
+        if self.principal == Principal::ANONYMOUS.as_str() {
+            Holder::named(&self.address.to_string())
+        } else {
+            Holder::named(&self.principal)
+        }
+    }
+}
+
 /// Why a login failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoginError {
@@ -64,6 +78,11 @@ pub enum LoginError {
 pub trait Logins: Send + Sync {
     /// The configuration for a new connection that begins with TLS. `None` if the service has no certificate.
     fn tls(&self) -> Option<ServerTls>;
+
+    /// The result of `log_in`, if that is known without blocking.
+    fn log_in_at_once(&self, _: &Credentials) -> Option<Result<User, LoginError>> {
+        None
+    }
 
     /// Authenticates a client. This call may block.
     ///
@@ -96,6 +115,9 @@ impl LoginRunner {
 
     /// Checks a request's credentials.
     pub(super) async fn log_in(&self, credentials: Credentials) -> Result<User, LoginError> {
+        if let Some(outcome) = self.logins.log_in_at_once(&credentials) {
+            return outcome;
+        }
         let permit = self.permits_of(credentials.address.into()).acquire_owned().await;
         let has_secret = credentials.authorization.is_some();
         let (logins, turn) = (self.logins.clone(), self.turns.clone().acquire_owned().await);
@@ -113,14 +135,18 @@ impl LoginRunner {
 }
 
 impl LoginError {
-    pub(super) fn page(&self) -> Page {
-        let (status, text) = match self {
+    pub(super) fn explain(&self) -> (StatusCode, &str) {
+        match self {
             LoginError::Challenge(_) => (StatusCode::UNAUTHORIZED, "Log in as a user of this cluster."),
             LoginError::Forbidden(why) => (StatusCode::FORBIDDEN, why.as_str()),
             LoginError::Unavailable => {
                 (StatusCode::SERVICE_UNAVAILABLE, "The broker is starting or too busy to check logins.")
             }
-        };
+        }
+    }
+
+    pub(super) fn page(&self) -> Page {
+        let (status, text) = self.explain();
         Page::text(format!("{text}\n")).with_status(status)
     }
 }

@@ -1,6 +1,16 @@
 //! Classifies the sender of an HTTP request by its connection and headers, and decides what the sender may do.
 
+use hyper::header::{ACCEPT, ACCEPT_LANGUAGE, CONTENT_TYPE, HOST, HeaderName, ORIGIN};
+use hyper::http::request::Parts;
 use std::net::IpAddr;
+
+const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// A value that isn't ASCII must not count as a missing header: requests without `Host` or `Origin` are trusted.
+pub(super) fn header(head: &Parts, name: HeaderName) -> Option<&str> {
+    head.headers.get(name).map(|value| value.to_str().unwrap_or("\u{fffd}"))
+}
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +65,28 @@ pub(super) struct Sender<'a> {
     pub(super) origin: Option<&'a str>,
     /// The header `Sec-Fetch-Site`, which says how the requesting site relates to this service.
     pub(super) site: Option<&'a str>,
+    /// Whether the headers are those that a browser sends to a web site without TLS. Scripts can neither remove
+    /// `Accept-Language` nor add `Sec-Fetch-Mode`. Node's `fetch` sends both.
+    pub(super) is_like_browser: bool,
     pub(super) has_logged_in: bool,
 }
 
-impl Sender<'_> {
+impl<'a> Sender<'a> {
+    pub(super) fn of(door: Door, head: &'a Parts) -> Self {
+        Sender {
+            door,
+            // If the request's target is an absolute URL, its host overrides the header `Host` (RFC 9112, 3.2.2).
+            host: head.uri.authority().map(|authority| authority.as_str()).or(header(head, HOST)),
+            accept: header(head, ACCEPT).unwrap_or_default(),
+            media_type: header(head, CONTENT_TYPE).unwrap_or_default(),
+            origin: header(head, ORIGIN),
+            site: header(head, SEC_FETCH_SITE),
+            is_like_browser: head.headers.contains_key(ACCEPT_LANGUAGE)
+                && !head.headers.contains_key(SEC_FETCH_MODE),
+            has_logged_in: false,
+        }
+    }
+
     /// A client that sends no headers.
     #[cfg(test)]
     pub(super) fn new(door: Door) -> Self {
@@ -69,6 +97,7 @@ impl Sender<'_> {
             media_type: "",
             origin: None,
             site: None,
+            is_like_browser: false,
             has_logged_in: false,
         }
     }
@@ -101,14 +130,45 @@ impl Sender<'_> {
         self.accept.contains("text/html")
     }
 
+    /// Checks that no web site has sent the request, to a service that has no pages and that programs may know by any name.
+    ///
+    /// A site that resolves its own name to this service (DNS rebinding) reads without an `Origin`. Such a name is refused on a
+    /// loopback address, and elsewhere from a browser. With TLS, the certificate doesn't fit it.
+    ///
+    /// # Errors
+    /// The request is rejected. The message is for the client.
+    pub(super) fn check_is_program(&self, own_names: &[String]) -> Result<(), &'static str> {
+        if self.origin.is_some() || self.site.is_some_and(|site| site != "none") {
+            return Err("Web sites can't use this service.");
+        }
+        let is_foreign =
+            |name: &str| may_be_web_site(name) && !own_names.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let is_suspect = self.door == Door::Tunnel || self.door == Door::Network && self.is_like_browser;
+        if is_suspect && self.host.map(without_port).is_some_and(is_foreign) {
+            return Err(
+                "The header Host may name a web site. Use localhost, an IP address or the broker's advertised name.",
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether the body has a type that an old browser sends for a form of any web site, without an `Origin`.
+    pub(super) fn sends_form(&self) -> bool {
+        let types = ["application/x-www-form-urlencoded", "multipart/form-data", "text/plain"];
+        types.iter().any(|it| self.has_media_type(it))
+    }
+
+    fn has_media_type(&self, wanted: &str) -> bool {
+        self.media_type.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(wanted)
+    }
+
     /// Checks that the request may change something. This guards against cross-site requests: a browser reports the
     /// origin of each request, and sends JSON to another site only with that site's consent.
     ///
     /// # Errors
     /// The request is rejected. The message is for the client.
     pub(super) fn may_change(&self) -> Result<(), &'static str> {
-        let media_type = self.media_type.split(';').next().unwrap_or_default().trim();
-        if !media_type.eq_ignore_ascii_case("application/json") {
+        if !self.has_media_type("application/json") {
             return Err("Changes are sent as application/json.");
         }
         let scheme = if self.door == Door::Encrypted { "https://" } else { "http://" };
@@ -120,12 +180,24 @@ impl Sender<'_> {
     }
 }
 
+/// The name or address in the header `Host`.
+fn without_port(host: &str) -> &str {
+    let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
+    name.map_or(host, |(name, _)| name).trim_start_matches('[').trim_end_matches(']')
+}
+
 /// Whether the header `Host` contains a loopback name or address.
 fn is_loopback_name(host: &str) -> bool {
-    let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
-    let name = name.map_or(host, |(name, _)| name);
-    let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+    let name = without_port(host);
+    name.eq_ignore_ascii_case("localhost")
+        || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+/// Whether a stranger could own a name in the public DNS.
+fn may_be_web_site(name: &str) -> bool {
+    let is_private =
+        |top: &str| ["localhost", "internal", "local"].iter().any(|it| it.eq_ignore_ascii_case(top));
+    name.parse::<IpAddr>().is_err() && name.rsplit_once('.').is_some_and(|(_, top)| !is_private(top))
 }
 
 #[cfg(test)]
@@ -157,6 +229,29 @@ mod tests {
         assert_eq!(sees(LocalPeers::None, "127.0.0.1", "localhost:9644"), (false, true));
         assert_eq!(sees(LocalPeers::None, "127.0.0.1", "evil.example"), (false, false));
         assert_eq!(sees(LocalPeers::None, "10.0.0.1", "localhost:9644"), (false, false));
+    }
+
+    #[test]
+    fn programs_may_use_any_name_but_web_sites_none() {
+        let own = ["kafka.example".to_owned()];
+        let passes = |door, is_like_browser, host| {
+            Sender { host: Some(host), is_like_browser, ..Sender::new(door) }.check_is_program(&own).is_ok()
+        };
+        for host in
+            ["localhost:8081", "[::1]:1", "10.0.0.1", "kafka:8081", "KAFKA.example:1", "host.docker.internal"]
+        {
+            assert!(passes(Door::Tunnel, true, host), "{host}");
+        }
+        for host in ["evil.example:8081", "localhost.evil.example", "127.0.0.1.evil.example", "evil."] {
+            assert!(!passes(Door::Tunnel, false, host) && !passes(Door::Network, true, host), "{host}");
+            assert!(passes(Door::Network, false, host) && passes(Door::Encrypted, true, host), "{host}");
+        }
+        let program = Sender::new(Door::Encrypted);
+        for site in
+            [Sender { origin: Some("null"), ..program }, Sender { site: Some("cross-site"), ..program }]
+        {
+            assert!(site.check_is_program(&own).is_err());
+        }
     }
 
     #[test]

@@ -1,15 +1,15 @@
 //! Listeners and connections. A connection serves one request, within a limited time.
 
-use super::connections::OpenConnections;
+use super::connections::{ANSWERED_MAX, OpenConnections};
 use super::login::PASSWORD_CHALLENGE;
-use super::login::{Credentials, LOGINS_MAX, LoginError, LoginRunner, Logins, User};
+use super::login::{Credentials, LOGINS_MAX, LoginError, LoginRunner, Logins, ServerTls, User};
 use super::page::{Page, PageRequest};
 use super::routes::{Decision, Route, Routes};
-use super::sender::{Door, LocalPeers, Sender};
-use hyper::body::{Body, Incoming};
+use super::sender::{Door, LocalPeers, Sender, header};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::header::{
-    ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderName,
-    HeaderValue, ORIGIN, REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+    ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY,
+    WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -30,17 +30,16 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 /// Length of the accept queue. A client that finds the queue full tries again only after a second.
 const BACKLOG: u32 = 4096;
 
 /// Maximum size of a request's head. It has room for the largest bearer token.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
+pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of a request's body.
 const BODY_BYTES_MAX: usize = 256 * 1024;
-
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The Content Security Policy: browsers load only this service's files, and never show them in another site's frame.
 /// So text from records can't run as a script, even if a page has a bug.
@@ -51,7 +50,7 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 const TLS_HANDSHAKE: u8 = 22;
 
 /// Timeout for each of these steps: the first byte, the TLS handshake, and the request's headers.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time limit until a page is ready. Some pages query all brokers of the cluster, which takes seconds.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -115,13 +114,9 @@ impl AdminServer {
     /// The address isn't local, is in use, or requires privileges.
     pub fn listen_tcp(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let _runtime = self.runtime.enter();
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        SockRef::from(&socket).set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
-        socket.bind(address)?;
-        let listener = socket.listen(BACKLOG)?;
+        let listener = bind(address)?;
         let bound = listener.local_addr()?;
-        self.runtime.spawn(accept(listener, self.service.clone()));
+        self.runtime.spawn(accept(listener, OpenConnections::new(ANSWERED_MAX), self.service.clone()));
         Ok(bound)
     }
 
@@ -139,7 +134,7 @@ impl AdminServer {
                 _ => {}
             }
             let _runtime = runtime.enter();
-            runtime.spawn(accept(UnixListener::bind(&path)?, service));
+            runtime.spawn(accept(UnixListener::bind(&path)?, OpenConnections::new(ANSWERED_MAX), service));
             Ok(())
         }
     }
@@ -156,8 +151,35 @@ impl AdminServer {
     }
 }
 
-/// A socket that accepts connections.
-trait Listener {
+/// Must be called within a runtime.
+pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    SockRef::from(&socket).set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+pub(super) async fn begins_with_tls(stream: &TcpStream, timeout: Duration) -> io::Result<bool> {
+    let mut first = [0];
+    tokio::time::timeout(timeout, stream.peek(&mut first)).await??;
+    Ok(first == [TLS_HANDSHAKE])
+}
+
+/// Performs the handshake. Returns the client's certificate too, in DER.
+pub(super) async fn encrypt(
+    stream: TcpStream,
+    tls: ServerTls,
+    timeout: Duration,
+) -> io::Result<(TlsStream<TcpStream>, Option<Vec<u8>>)> {
+    let stream = tokio::time::timeout(timeout, TlsAcceptor::from(tls).accept(stream)).await??;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let certificate = chain.first().map(|certificate| certificate.to_vec());
+    Ok((stream, certificate))
+}
+
+/// A socket that accepts connections for a service.
+pub(super) trait Listener<S> {
     type Stream;
     /// The next connection, and the address of its client.
     fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
@@ -165,11 +187,11 @@ trait Listener {
     fn serve(
         stream: Self::Stream,
         open: OpenConnections,
-        service: Arc<Service>,
+        service: Arc<S>,
     ) -> impl Future<Output = io::Result<()>> + Send + 'static;
 }
 
-impl Listener for TcpListener {
+impl Listener<Service> for TcpListener {
     type Stream = TcpStream;
 
     async fn next(&self) -> io::Result<(TcpStream, IpAddr)> {
@@ -178,25 +200,25 @@ impl Listener for TcpListener {
 
     /// The same port serves HTTP and HTTPS, so that probes and programs on this machine need no certificates.
     async fn serve(stream: TcpStream, open: OpenConnections, service: Arc<Service>) -> io::Result<()> {
-        let (address, mut first) = (stream.peer_addr()?.ip().to_canonical(), [0]);
-        tokio::time::timeout(service.head_timeout, stream.peek(&mut first)).await??;
-        let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
+        let address = stream.peer_addr()?.ip().to_canonical();
+        let logins = if begins_with_tls(&stream, service.head_timeout).await? {
+            service.logins.as_ref()
+        } else {
+            None
+        };
         let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
             let door = Door::between(address, stream.local_addr()?.ip(), service.local);
             serve(stream, Client::new(door, address, None, open), service).await;
             return Ok(());
         };
         stream.set_nodelay(true)?;
-        let stream =
-            tokio::time::timeout(service.head_timeout, TlsAcceptor::from(tls).accept(stream)).await??;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let certificate = chain.first().map(|certificate| certificate.to_vec());
+        let (stream, certificate) = encrypt(stream, tls, service.head_timeout).await?;
         serve(stream, Client::new(Door::Encrypted, address, certificate, open), service).await;
         Ok(())
     }
 }
 
-impl Listener for UnixListener {
+impl Listener<Service> for UnixListener {
     type Stream = UnixStream;
 
     async fn next(&self) -> io::Result<(UnixStream, IpAddr)> {
@@ -210,8 +232,7 @@ impl Listener for UnixListener {
     }
 }
 
-async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
-    let open = OpenConnections::default();
+pub(super) async fn accept<S, L: Listener<S>>(listener: L, open: OpenConnections, service: Arc<S>) {
     loop {
         let Ok((stream, address)) = listener.next().await else {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -253,18 +274,8 @@ const SIGNED_OUT: &str = "Basic c2lnbmVkLW91dDp4";
 
 async fn respond(request: Request<Incoming>, client: Arc<Client>, service: Arc<Service>) -> Response<String> {
     let (head, body) = request.into_parts();
-    // A value that isn't ASCII must not count as a missing header: requests without `Host` or `Origin` are trusted.
-    let header = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or("\u{fffd}"));
-    let sender = Sender {
-        door: client.door,
-        // If the request's target is an absolute URL, its host overrides the header `Host` (RFC 9112, 3.2.2).
-        host: head.uri.authority().map(|authority| authority.as_str()).or(header(HOST)),
-        accept: header(ACCEPT).unwrap_or_default(),
-        media_type: header(CONTENT_TYPE).unwrap_or_default(),
-        origin: header(ORIGIN),
-        site: header(SEC_FETCH_SITE),
-        has_logged_in: false,
-    };
+    let header = |name| header(&head, name);
+    let sender = Sender::of(client.door, &head);
     let (path, routes) = (head.uri.path(), &service.routes);
     let permits = client.open.begin_request(tokio::task::id(), routes.route_of(path));
     let needs_login = !sender.is_this_machine() && routes.needs_login(path);
@@ -331,15 +342,17 @@ fn refusal(error: &LoginError) -> Response<String> {
 /// Reads the body of a request. `None` if it is too long or incomplete.
 async fn read_body(mut body: Incoming) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        if let Ok(data) = frame.ok()?.into_data() {
-            if bytes.len() + data.len() > BODY_BYTES_MAX {
-                return None;
-            }
-            bytes.extend_from_slice(&data);
-        }
+    while let Some(data) = next_data(&mut body).await {
+        let data = data.ok().filter(|data| bytes.len() + data.len() <= BODY_BYTES_MAX)?;
+        bytes.extend_from_slice(&data);
     }
     Some(bytes)
+}
+
+/// The next piece of a body. Trailers count as an empty piece.
+pub(super) async fn next_data(body: &mut Incoming) -> Option<hyper::Result<Bytes>> {
+    let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await?;
+    Some(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 /// An owned copy of a request, which can be moved to another thread.

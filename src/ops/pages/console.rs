@@ -16,7 +16,7 @@ use ringlog_metrics::{HistogramSnapshot, Registry};
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::NodeHandle;
 use ringlog_rt::{give_way_to_shards, spawn_helper};
-use ringlog_schemas::SchemaRegistry;
+use ringlog_schemas::{SchemaRegistry, SharedParser};
 use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
 use ringlog_wire::Str;
@@ -87,8 +87,15 @@ struct ConsolePages {
 }
 
 /// The routes of the console: its HTML page, its assets, and its JSON API.
-pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, conf: &BrokerConf) -> Vec<Route> {
-    let (access, schemas) = (ConsoleAccess::of(conf), conf.schema_registry.clone().map(SchemaRegistry::new));
+pub(crate) fn routes(
+    node: Arc<dyn NodeHandle>,
+    metrics: &Registry,
+    conf: &BrokerConf,
+    parser: SharedParser,
+) -> Vec<Route> {
+    let (access, own) = (ConsoleAccess::of(conf), node.clone());
+    let newest = Box::new(move || own.metadata().map(|it| it.registry().clone()).unwrap_or_default());
+    let schemas = Some(SchemaRegistry::in_broker(conf.schema_registry.clone(), newest, parser));
     let pages = Arc::new(ConsolePages {
         console: Console::new(metrics.pool(PoolKind::Work), schemas),
         node,

@@ -13,6 +13,7 @@
 //! | `lag`, `rebalances` | `/group/lag/` and `/group/why/` |
 //! | `shares` | share groups on these pages |
 //! | `console`, `traffic`, `history` | the web console |
+//! | `registry` | the schema registry's listener |
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -28,6 +29,7 @@ mod history;
 mod lag;
 mod logins;
 mod rebalances;
+mod registry;
 mod scrape;
 mod serve;
 mod shares;
@@ -38,4 +40,5 @@ mod traffic;
 mod usage;
 
 pub use lag::is_whole_lag;
+pub use registry::serve_registry;
 pub use serve::{lag_path, rebalances_path, serve, socket_path};

@@ -1,31 +1,35 @@
-//! Authenticates operators like the clients of one Kafka listener, using that listener's certificates and SASL
+//! Authenticates HTTP clients like the clients of one Kafka listener, using that listener's certificates and SASL
 //! mechanisms.
 
-use ringlog_conf::{AdminLogin, Listener};
+use ringlog_conf::{HttpListener, HttpLoginSettings, Listener};
 use ringlog_http::{Credentials, LoginError, Logins, ServerTls, User};
 use ringlog_peer::query::{NodeHandle, OperatorProof, OperatorRefusal};
 use ringlog_rt::TlsConfig;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The TLS configuration, and the channel on which updates arrive.
+pub(crate) type TlsUpdates = (TlsConfig, Receiver<TlsConfig>);
+
 pub(crate) struct ListenerLogins {
     node: Arc<dyn NodeHandle>,
-    settings: AdminLogin,
+    at: HttpListener,
+    settings: HttpLoginSettings,
     /// Whether the listener uses SASL. If so, SASL determines the principal, regardless of the client's certificate.
     has_sasl: bool,
-    /// The TLS configuration, and the channel on which updates arrive.
-    tls: Option<Mutex<(TlsConfig, Receiver<TlsConfig>)>>,
+    tls: Option<Mutex<TlsUpdates>>,
 }
 
 impl ListenerLogins {
     pub(crate) fn new(
         node: Arc<dyn NodeHandle>,
-        settings: AdminLogin,
+        at: HttpListener,
+        settings: HttpLoginSettings,
         listeners: &[Listener],
-        tls: Option<(TlsConfig, Receiver<TlsConfig>)>,
+        tls: Option<TlsUpdates>,
     ) -> Self {
         let has_sasl = listeners[settings.listener].sasl.is_some();
-        ListenerLogins { node, settings, has_sasl, tls: tls.map(Mutex::new) }
+        ListenerLogins { node, at, settings, has_sasl, tls: tls.map(Mutex::new) }
     }
 
     /// Returns the error that tells a client without valid credentials how to log in.
@@ -68,7 +72,7 @@ impl Logins for ListenerLogins {
             true => authorization.map(OperatorProof::Header),
             false => certificate.map(OperatorProof::Certificate),
         };
-        match self.node.log_in(proof.ok_or_else(|| self.demand(accepts_password))?, address) {
+        match self.node.log_in(self.at, proof.ok_or_else(|| self.demand(accepts_password))?, address) {
             Ok((principal, sight)) => {
                 Ok(User { principal: principal.to_string(), address, sight, can_sign_out })
             }

@@ -3,7 +3,7 @@
 use super::usage::Usage;
 use super::{exporter, findings, lag};
 use ringlog_http::User;
-use ringlog_metrics::families::BUILD_INFO;
+use ringlog_metrics::families::{BUILD_INFO, SCHEMA_MEMORY, SCHEMA_MEMORY_LIMIT, SCHEMA_VERSIONS};
 use ringlog_metrics::{MetricsText, ProcessFiles, Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
 use std::fs;
@@ -32,6 +32,7 @@ impl Scrape {
         text.family(BUILD_INFO).sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
         write_process(&mut text);
         metrics.write(&mut text);
+        write_schemas(node, &mut text);
         // The lock serializes concurrent scrapes, because each scrape needs the totals of the previous scrape.
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.write(node, metrics.shards(), &mut text);
@@ -56,6 +57,15 @@ impl Scrape {
             "group" | "consumergroup" => sight.has_group(value),
             _ => true,
         })
+    }
+}
+
+fn write_schemas(node: &dyn NodeHandle, text: &mut MetricsText) {
+    let Some(metadata) = node.metadata() else { return };
+    text.family(SCHEMA_VERSIONS).sample(&[], metadata.registry().version_count());
+    text.family(SCHEMA_MEMORY).sample(&[], metadata.registry().memory_bytes());
+    if let Some(limit) = metadata.schema_limits().values().min() {
+        text.family(SCHEMA_MEMORY_LIMIT).sample(&[], *limit);
     }
 }
 

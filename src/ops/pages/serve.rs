@@ -1,21 +1,21 @@
 //! Serves the admin pages, and maps paths to pages.
 
-use crate::logins::ListenerLogins;
+use crate::logins::{ListenerLogins, TlsUpdates};
 use crate::scrape::Scrape;
 use crate::{activity, console, findings, health, lag, rebalances, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use ringlog_conf::{AdminListen, BrokerConf, LocalClients, NetSettings};
+use ringlog_conf::{AdminListen, BrokerConf, HttpListener, LocalClients, NetSettings};
 use ringlog_diagnosis::{CONDITIONS_PAGE, FINDINGS_PAGE, WARNINGS_PAGE};
 use ringlog_http::{AdminServer, Audience, LocalPeers, Page, PageRequest, Route};
 use ringlog_metrics::activity::ACTIVITY_PAGE;
 use ringlog_metrics::{Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
-use ringlog_rt::{TlsConfig, bind_each, finish_within, give_way_to_shards, listen_addresses, spawn_helper};
+use ringlog_rt::{bind_each, finish_within, give_way_to_shards, listen_addresses, spawn_helper};
+use ringlog_schemas::SharedParser;
 use serde_json::json;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 /// The pages about groups. The group's name follows the last slash.
@@ -61,17 +61,20 @@ pub fn serve(
     cluster_id: &str,
     conf: &BrokerConf,
     metrics: &Registry,
-    tls: Option<(TlsConfig, Receiver<TlsConfig>)>,
+    tls: Option<TlsUpdates>,
+    parser: SharedParser,
 ) -> Result<(), String> {
     let identity = (cluster_id.to_owned(), conf.node_id);
     let pages =
         Arc::new(Pages { node: node.clone(), identity, metrics: metrics.clone(), scrape: Scrape::default() });
     let failed = |error: std::io::Error| format!("the pages for operators can't be served: {error}");
     let mut routes = routes(&pages, &conf.net);
-    routes.extend(console::routes(node.clone(), metrics, conf));
+    routes.extend(console::routes(node.clone(), metrics, conf, parser));
     let listen = conf.net.admin_listen.as_ref();
-    let logins = listen.and(conf.net.admin_login);
-    let logins = logins.map(|it| Arc::new(ListenerLogins::new(node, it, &conf.net.listeners, tls)) as _);
+    let logins = HttpListener::Admin.login(&conf.net);
+    let logins = logins.map(|it| {
+        Arc::new(ListenerLogins::new(node, HttpListener::Admin, it, &conf.net.listeners, tls)) as _
+    });
     let local = match listen.map(|listen| listen.local_clients) {
         Some(LocalClients::Published) => LocalPeers::All,
         Some(LocalClients::None) => LocalPeers::None,

@@ -26,11 +26,20 @@ impl NodeHandle for FakeNode {
         (self.others)(query)
     }
 
-    fn log_in(&self, _: OperatorProof, _: std::net::IpAddr) -> Result<(Principal, Sight), OperatorRefusal> {
+    fn log_in(
+        &self,
+        _: ringlog_conf::HttpListener,
+        _: OperatorProof,
+        _: std::net::IpAddr,
+    ) -> Result<(Principal, Sight), OperatorRefusal> {
         Err(OperatorRefusal::Unavailable)
     }
 
     fn relay(&self, requests: Vec<(Option<NodeId>, OperatorRequest)>) -> Vec<Option<Bytes>> {
         vec![None; requests.len()]
+    }
+
+    fn metadata(&self) -> Option<std::sync::Arc<ringlog_cluster::ClusterState>> {
+        None
     }
 }

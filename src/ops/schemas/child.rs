@@ -1,12 +1,16 @@
-//! The child process that decodes records. It may crash or hang on bad input: `process` then replaces it.
+//! The child process that parses schemas and records. It may crash or hang on bad input: `process` then replaces it.
 
 use crate::JSON_BYTES_MAX;
-use crate::process::{DECODER_BYTES_MAX, receive, send};
-use crate::registry::{Schema, SchemaType};
+use crate::process::{receive, send};
+use crate::task::{Reply, Task};
 #[cfg(feature = "schemas")]
 use crate::{avro::AvroSchema, protobuf::ProtobufSchema};
 use ringlog_base::SortedMap;
+use ringlog_base::limits::PARSER_BYTES_MAX;
+use ringlog_languages::Source;
+use ringlog_registry::SchemaType;
 use serde::de::IgnoredAny;
+use std::cell::OnceCell;
 use std::io::{self, BufReader, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -19,32 +23,58 @@ const NOTE_BYTES_MAX: usize = 400;
 /// # Errors
 /// Why the process ends.
 pub fn run_decoder() -> io::Result<()> {
-    ringlog_rt::confine_process(c"ringlog-decoder", DECODER_BYTES_MAX as u64)?;
+    ringlog_rt::confine_process(c"ringlog-decoder", PARSER_BYTES_MAX as u64)?;
     let mut socket = BufReader::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
     let mut schemas = SortedMap::new();
     loop {
-        let [id, schema, indexes, payload] = receive(&mut socket)?;
-        let mut json = JsonText::default();
-        let outcome = if schema.is_empty() {
-            let schema: &Parsed = schemas.get(&id).ok_or(io::ErrorKind::InvalidInput)?;
-            schema
-                .decode(&indexes, &payload, &mut json)
-                .map_err(|why| format!("The bytes can't be read with the schema: {why}"))
-        } else {
-            let parsed = Parsed::new(&serde_json::from_slice(&schema)?);
-            parsed
-                .map(|parsed| schemas.insert(id, parsed))
-                .map(|_| None)
-                .map_err(|why| format!("The schema can't be used: {why}"))
-        };
-        let (json, note) = match outcome {
-            Ok(note) => (json.0, note),
-            Err(note) => (Vec::new(), Some(note)),
-        };
+        let [task, number, source, payload] = receive(&mut socket)?;
+        if !source.is_empty() {
+            schemas.insert(number.clone(), Known::new(serde_json::from_slice(&source)?));
+        }
+        let outcome = perform(serde_json::from_slice(&task)?, schemas.get(&number), &payload);
+        let Reply { bytes, note } =
+            outcome.unwrap_or_else(|note| Reply { bytes: Vec::new(), note: Some(note) });
         let note = note.map(|note| {
             format!("{}.", note[..note.floor_char_boundary(NOTE_BYTES_MAX)].trim_end_matches('.'))
         });
-        send(socket.get_mut(), &[&json, note.unwrap_or_default().as_bytes()])?;
+        send(socket.get_mut(), &[&bytes, note.unwrap_or_default().as_bytes()])?;
+    }
+}
+
+/// An error becomes the note of a reply without bytes.
+fn perform(task: Task, schema: Option<&Known>, payload: &[u8]) -> Result<Reply, String> {
+    let schema = || schema.ok_or("The task needs a schema");
+    match task {
+        Task::Language(question) => {
+            let mut json = JsonText::default();
+            serde_json::to_writer(&mut json, &ringlog_languages::answer(question))
+                .map_err(|why| format!("The schemas are too large: {why}"))?;
+            Ok(Reply { bytes: json.0, note: None })
+        }
+        Task::PrepareDecoding => schema()?.parsed().map(|_| Reply::default()),
+        Task::Decode { indexes } => {
+            let mut json = JsonText::default();
+            let note = schema()?.parsed()?.decode(&indexes, payload, &mut json);
+            let note = note.map_err(|why| format!("The bytes can't be read with the schema: {why}"))?;
+            Ok(Reply { bytes: json.0, note })
+        }
+    }
+}
+
+/// A schema that the parent has sent, and what tasks have made of it.
+struct Known {
+    source: Source,
+    parsed: OnceCell<Result<Parsed, String>>,
+}
+
+impl Known {
+    fn new(source: Source) -> Self {
+        Known { source, parsed: OnceCell::new() }
+    }
+
+    fn parsed(&self) -> Result<&Parsed, String> {
+        let parse = || Parsed::new(&self.source).map_err(|why| format!("The schema can't be used: {why}"));
+        self.parsed.get_or_init(parse).as_ref().map_err(String::clone)
     }
 }
 
@@ -80,7 +110,7 @@ enum Parsed {
 pub(crate) type Failure = Box<dyn std::error::Error>;
 
 impl Parsed {
-    fn new(schema: &Schema) -> Result<Self, Failure> {
+    fn new(schema: &Source) -> Result<Self, Failure> {
         Ok(match schema.schema_type {
             #[cfg(feature = "schemas")]
             SchemaType::Avro => Parsed::Avro(Box::new(AvroSchema::new(&schema.files)?)),

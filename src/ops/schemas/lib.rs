@@ -3,13 +3,15 @@
 //!
 //! Records and schemas are untrusted, and the console runs in the broker. So the libraries that parse them run only in
 //! a child process with limits on memory and time. The calling process reads just the schema's ID and the registry's
-//! responses.
+//! responses. The cluster's own registry has its schemas parsed in the same child.
 //!
 //! | file | content |
 //! |---|---|
 //! | `frame` | the ID of the schema in a key, a value or a header |
 //! | `registry` | which requests go to the registry, and the cache of its responses |
 //! | `http` | makes these requests |
+//! | `own` | schemas from the cluster's own registry |
+//! | `task` | what the child process can be asked |
 //! | `process` | starts the child process, and asks it |
 //! | `child` | the child process |
 //! | `avro`, `protobuf` | decode a payload, in the child process |
@@ -23,22 +25,28 @@ mod avro;
 mod child;
 mod frame;
 mod http;
+mod own;
 mod process;
 #[cfg(feature = "schemas")]
 mod protobuf;
 mod registry;
+mod task;
 #[cfg(test)]
 mod tests;
 
 pub use child::run_decoder;
 pub use frame::{Framed, RecordPart, SchemaId};
-pub use process::DECODER_ARGUMENT;
-pub use registry::SchemaType;
+pub use process::{DECODER_ARGUMENT, Parser, SharedParser};
+pub use ringlog_registry::SchemaType;
+pub use task::{Job, PackedSource, Reply, Task};
 
 use http::HttpServers;
-use process::{DecoderProcess, Launcher};
+use own::OwnSchemas;
 use registry::{Registry, Servers};
+use ringlog_base::SortedMap;
+use ringlog_base::limits::PARSER_BYTES_MAX;
 use ringlog_conf::SchemaRegistrySettings;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// What a build without the feature `schemas` tells its user.
@@ -53,7 +61,7 @@ const JSON_BYTES_MAX: usize = 16 << 20;
 
 /// The most memory that decoding takes: the child process, a request to it, its response, and the cache of schemas.
 pub const DECODING_BYTES_MAX: usize =
-    process::DECODER_BYTES_MAX + PAYLOAD_BYTES_MAX + JSON_BYTES_MAX + registry::CACHE_BYTES_MAX;
+    PARSER_BYTES_MAX + PAYLOAD_BYTES_MAX + JSON_BYTES_MAX + registry::CACHE_BYTES_MAX;
 
 /// What a key or value means. It has a JSON text, a note, or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,34 +86,104 @@ impl Reading {
     }
 }
 
-/// A schema registry, with a cache of its schemas.
+/// A decoder forgets its schemas when it has this many, or this many bytes of them.
+const PREPARED_MAX: usize = 200;
+const PREPARED_BYTES_MAX: usize = 4 << 20;
+
+/// The source of the schemas with which records are decoded.
 pub struct SchemaRegistry {
-    registry: Registry,
-    servers: Box<dyn Servers>,
-    launcher: Launcher,
+    origin: Origin,
+    parser: ParserAccess,
+}
+
+enum Origin {
+    /// A registry that is asked over HTTP, with a cache of its schemas.
+    Servers(Registry, Box<dyn Servers>),
+    /// The cluster's own registry. The schemas are those of the last `for_reader`.
+    Own(NewestRegistry, OwnSchemas),
+}
+
+type NewestRegistry = Box<dyn Fn() -> ringlog_registry::Registry + Send>;
+
+enum ParserAccess {
+    Own(Parser),
+    Shared(SharedParser),
+}
+
+impl ParserAccess {
+    fn ask(&mut self, job: Job) -> Result<Reply, String> {
+        match self {
+            ParserAccess::Own(parser) => parser.ask(&job),
+            ParserAccess::Shared(parser) => parser.ask(job),
+        }
+    }
+}
+
+impl Origin {
+    fn servers(settings: SchemaRegistrySettings) -> Self {
+        Origin::Servers(Registry::default(), Box::new(HttpServers::new(settings)))
+    }
 }
 
 impl SchemaRegistry {
     /// Makes no request yet.
     #[must_use]
     pub fn new(settings: SchemaRegistrySettings) -> Self {
-        let servers = Box::new(HttpServers::new(settings));
-        SchemaRegistry { registry: Registry::default(), servers, launcher: Launcher::own_program() }
+        SchemaRegistry { origin: Origin::servers(settings), parser: ParserAccess::Own(Parser::default()) }
+    }
+
+    /// The registry of a broker's console: the one that the settings name, or else the cluster's own.
+    #[must_use]
+    pub fn in_broker(
+        settings: Option<SchemaRegistrySettings>,
+        own: NewestRegistry,
+        parser: SharedParser,
+    ) -> Self {
+        let none = OwnSchemas {
+            registry: Default::default(),
+            topic: String::new(),
+            may_describe: Box::new(|_| false),
+        };
+        let origin = settings.map_or(Origin::Own(own, none), Origin::servers);
+        SchemaRegistry { origin, parser: ParserAccess::Shared(parser) }
+    }
+
+    /// Prepares to decode a topic for a user who may describe some topics. `None` if the cluster has no schemas, so that a
+    /// value which only looks as if it had an ID gets no note.
+    pub fn for_reader(
+        &mut self,
+        topic: &str,
+        may_describe: Box<dyn Fn(&str) -> bool + Send>,
+    ) -> Option<&mut Self> {
+        if let Origin::Own(newest, schemas) = &mut self.origin {
+            *schemas = OwnSchemas { registry: newest(), topic: topic.to_owned(), may_describe };
+            if schemas.registry.is_empty() {
+                return None;
+            }
+        }
+        Some(self)
     }
 
     #[must_use]
     pub fn decoder(&mut self) -> RecordDecoder<'_> {
-        self.servers.disconnect();
-        RecordDecoder { source: self, deadline: None, process: None }
+        if let Origin::Servers(_, servers) = &mut self.origin {
+            servers.disconnect();
+        }
+        RecordDecoder { source: self, deadline: None, prepared: SortedMap::new(), prepared_bytes: 0 }
     }
 }
 
-/// Decodes keys and values. Its child process starts with the first known schema, and ends when the decoder is dropped.
+/// Decodes keys and values. The child process starts with the first known schema.
 pub struct RecordDecoder<'a> {
     source: &'a mut SchemaRegistry,
     deadline: Option<Instant>,
-    process: Option<DecoderProcess>,
+    /// The schemas that the child has parsed, or the notes about its failures. Otherwise each record with a bad schema would
+    /// cost a process, and the time until that fails.
+    prepared: SortedMap<SchemaId, Prepared>,
+    prepared_bytes: usize,
 }
+
+type Prepared = (SchemaType, Result<Arc<PackedSource>, String>);
 
 impl RecordDecoder<'_> {
     /// After this time, the decoder begins neither a request nor a record.
@@ -121,39 +199,46 @@ impl RecordDecoder<'_> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Reading::failed(None, registry::TOO_LATE.to_owned());
         }
-        self.process.take_if(|process| process.is_spent());
-        let (process, schema_type) = match self.process_with(framed.id) {
-            Ok(loaded) => loaded,
-            Err(reading) => return reading,
+        let (schema_type, source) = match self.prepare(framed.id) {
+            Ok(prepared) => prepared,
+            Err(note) => return Reading::failed(None, note),
         };
-        match process.decode(framed) {
-            Ok((json, note)) => Reading { schema_type: Some(schema_type), json, note },
+        let task = Task::Decode { indexes: framed.indexes.to_vec() };
+        let job = |source| Job::new(&task, Some(source), framed.payload.to_vec());
+        match source.and_then(|source| self.source.parser.ask(job(source))) {
+            Ok(Reply { bytes, note }) => {
+                let json = String::from_utf8(bytes).ok().filter(|json| !json.is_empty());
+                Reading { schema_type: Some(schema_type), json, note }
+            }
             Err(note) => Reading::failed(Some(schema_type), note),
         }
     }
 
-    /// Returns the child process when it has the schema.
-    fn process_with(&mut self, id: SchemaId) -> Result<(&mut DecoderProcess, SchemaType), Reading> {
-        let SchemaRegistry { registry, servers, launcher } = &mut *self.source;
-        let loaded = self.process.as_ref().and_then(|process| process.type_of(id));
-        let schema_type = match loaded {
-            Some(schema_type) => schema_type,
-            None => {
-                let schema = registry.schema(id, &mut **servers, self.deadline);
-                let schema = schema.map_err(|note| Reading::failed(None, note))?;
-                let failed = |note| Reading::failed(Some(schema.schema_type), note);
-                let process = match &mut self.process {
-                    Some(process) => process,
-                    none => none.insert(launcher.start().map_err(failed)?),
-                };
-                if let Err(note) = process.load(id, &schema) {
-                    // Otherwise each record with this schema would cost a process, and the time until it fails.
-                    registry.refuse(id, note.clone(), servers.now());
-                    return Err(failed(note));
-                }
-                schema.schema_type
-            }
+    /// Gets a schema, and has the child process parse it.
+    fn prepare(&mut self, id: SchemaId) -> Result<Prepared, String> {
+        if let Some(prepared) = self.prepared.get(&id) {
+            return Ok(prepared.clone());
+        }
+        let SchemaRegistry { origin, parser } = &mut *self.source;
+        let schema = match origin {
+            Origin::Servers(registry, servers) => registry.schema(id, &mut **servers, self.deadline)?,
+            Origin::Own(_, schemas) => schemas.schema(id)?,
         };
-        Ok((self.process.as_mut().expect("a process has the schema"), schema_type))
+        let source = PackedSource::new(&schema);
+        if self.prepared.len() >= PREPARED_MAX || self.prepared_bytes >= PREPARED_BYTES_MAX {
+            (self.prepared, self.prepared_bytes) = Default::default();
+        }
+        self.prepared_bytes += source.json.len();
+        let reply = parser.ask(Job::new(&Task::PrepareDecoding, Some(source.clone()), Vec::new()));
+        let source = reply.and_then(|reply| reply.note.map_or(Ok(source), Err));
+        let prepared = (schema.schema_type, source);
+        match (&prepared.1, origin) {
+            // The registry's cache forgets a failure after a while, which matters to a decoder that runs for days.
+            (Err(note), Origin::Servers(registry, servers)) => {
+                registry.refuse(id, note.clone(), servers.now())
+            }
+            _ => drop(self.prepared.insert(id, prepared.clone())),
+        }
+        Ok(prepared)
     }
 }

@@ -1,50 +1,75 @@
-//! Starts the child process that decodes records, and asks it.
+//! Starts the child process that parses schemas and records, and asks it.
 //!
 //! The child's standard input is a socket, on which it answers too. A message is a fixed number of parts, each after
-//! its length. A request is a schema's ID, and either a schema or the message indexes and the payload of a record. A
-//! response is a JSON text and a note, of which either may be empty.
+//! its length. A request is a task, the number of a schema, that schema unless the child has it, and a payload. A response
+//! has the parts of a `Reply`.
 
 use crate::JSON_BYTES_MAX;
-use crate::frame::{Framed, SchemaId};
-use crate::registry::{Schema, SchemaType};
-use ringlog_base::SortedMap;
+use crate::task::{Job, Reply};
+use ringlog_base::SortedSet;
+use ringlog_base::limits::PARSER_BYTES_MAX;
+use ringlog_rt::spawn_helper;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, SendError, Sender, channel};
 use std::time::Duration;
 
 /// The argument with which the program must call `run_decoder`.
 pub const DECODER_ARGUMENT: &str = "--decode-records";
 
-/// The most memory that the child process can allocate.
-pub(crate) const DECODER_BYTES_MAX: usize = 128 << 20;
-
-/// Time limit for one schema or one record.
+/// Time limit for one job.
 const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A shared child ends after this time without a job, which returns its memory.
+const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The child keeps all its schemas, and is replaced when it has this many, or this many bytes of them.
 const SCHEMAS_MAX: usize = 200;
 const SCHEMAS_BYTES_MAX: usize = 4 << 20;
 
-pub(crate) struct Launcher {
+/// The child process of one thread. It starts with the first job, and ends with this value or with the thread.
+pub struct Parser {
     pub(crate) arguments: &'static [&'static str],
     pub(crate) time_max: Duration,
+    pub(crate) process: Option<Process>,
 }
 
-impl Launcher {
-    pub(crate) fn own_program() -> Self {
-        Launcher { arguments: &[DECODER_ARGUMENT], time_max: TIME_MAX }
+impl Default for Parser {
+    fn default() -> Self {
+        Parser { arguments: &[DECODER_ARGUMENT], time_max: TIME_MAX, process: None }
     }
+}
 
-    pub(crate) fn start(&self) -> Result<DecoderProcess, String> {
-        self.spawn().map_err(|error| format!("The process that decodes records can't be started: {error}."))
+impl Parser {
+    /// Blocks until the child has replied, or has missed its time limit.
+    ///
+    /// # Errors
+    /// A sentence that says why there is no reply. The next job gets a new child.
+    pub fn ask(&mut self, job: &Job) -> Result<Reply, String> {
+        self.process.take_if(Process::is_spent);
+        let mut process = match self.process.take() {
+            Some(process) => process,
+            None => {
+                self.spawn().map_err(|error| format!("The parser's process can't be started: {error}."))?
+            }
+        };
+        let reply = process.ask(job).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => "Parsing it takes too long.".to_owned(),
+            _ => format!(
+                "The parser has crashed on it. It may need more than {} MiB of memory.",
+                PARSER_BYTES_MAX >> 20
+            ),
+        })?;
+        self.process = Some(process);
+        Ok(reply)
     }
 
     /// The command has no `pre_exec`, so that the standard library uses `posix_spawn`. A `fork` would stop the shards
     /// while it copies their page tables.
-    fn spawn(&self) -> io::Result<DecoderProcess> {
+    fn spawn(&self) -> io::Result<Process> {
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_read_timeout(Some(self.time_max))?;
         socket.set_write_timeout(Some(self.time_max))?;
@@ -62,73 +87,95 @@ impl Launcher {
             // Ctrl-C is for the parent, which may still have records to print.
             .process_group(0)
             .spawn()?;
-        let socket = BufReader::new(socket);
-        Ok(DecoderProcess { child, socket, schemas: SortedMap::new(), schemas_bytes: 0, has_failed: false })
+        Ok(Process { child, socket: BufReader::new(socket), schemas: SortedSet::new(), schemas_bytes: 0 })
     }
 }
 
-pub(crate) struct DecoderProcess {
-    child: Child,
-    socket: BufReader<UnixStream>,
-    schemas: SortedMap<SchemaId, SchemaType>,
-    schemas_bytes: usize,
-    has_failed: bool,
-}
+type Done = Box<dyn FnOnce(Result<Reply, String>) + Send>;
 
-impl DecoderProcess {
-    /// Whether the process must be replaced.
-    pub(crate) fn is_spent(&self) -> bool {
-        self.has_failed || self.schemas.len() >= SCHEMAS_MAX || self.schemas_bytes >= SCHEMAS_BYTES_MAX
+/// The one child process of a broker, which any thread can ask. Jobs take turns in the order of their arrival, so each
+/// caller must limit how many it has waiting.
+#[derive(Clone)]
+pub struct SharedParser(Sender<(Job, Done)>);
+
+impl SharedParser {
+    /// Starts the thread that waits for the child. The child starts with the first job.
+    ///
+    /// # Errors
+    /// No thread can be started.
+    pub fn start() -> io::Result<Self> {
+        Self::start_with(Parser::default(), IDLE_MAX)
     }
 
-    /// The type of a schema that the process has.
-    pub(crate) fn type_of(&self, id: SchemaId) -> Option<SchemaType> {
-        self.schemas.get(&id).copied()
+    pub(crate) fn start_with(parser: Parser, idle_max: Duration) -> io::Result<Self> {
+        let (sender, jobs) = channel();
+        spawn_helper("parser", move || serve(parser, &jobs, idle_max))?;
+        Ok(SharedParser(sender))
     }
 
-    pub(crate) fn load(&mut self, id: SchemaId, schema: &Schema) -> Result<(), String> {
-        let json = serde_json::to_vec(schema).expect("texts have a form in JSON");
-        self.schemas_bytes += json.len();
-        if let (_, Some(note)) = self.ask("schema", [id.to_string().as_bytes(), &json, &[], &[]])? {
-            return Err(note);
+    /// Queues a job. `done` gets the result of `Parser::ask`, on another thread.
+    pub fn begin(&self, job: Job, done: Done) {
+        if let Err(SendError((_, done))) = self.0.send((job, done)) {
+            done(Err(THREAD_ENDED.to_owned()));
         }
-        self.schemas.insert(id, schema.schema_type);
-        Ok(())
     }
 
-    /// Returns the JSON and the note.
-    pub(crate) fn decode(&mut self, framed: &Framed<'_>) -> Result<(Option<String>, Option<String>), String> {
-        self.ask("record", [framed.id.to_string().as_bytes(), &[], &framed.indexes, &framed.payload])
+    /// Like `Parser::ask`.
+    ///
+    /// # Errors
+    /// A sentence that says why there is no reply.
+    pub fn ask(&self, job: Job) -> Result<Reply, String> {
+        let (sender, reply) = channel();
+        self.begin(job, Box::new(move |reply| _ = sender.send(reply)));
+        reply.recv().unwrap_or_else(|_| Err(THREAD_ENDED.to_owned()))
+    }
+}
+
+const THREAD_ENDED: &str = "The parser's thread has ended.";
+
+fn serve(mut parser: Parser, jobs: &Receiver<(Job, Done)>, idle_max: Duration) {
+    // The child inherits this. With a low priority, busy shards would make it miss its time limit.
+    ringlog_rt::take_turns_with_shards();
+    while let Ok((job, done)) = jobs.recv_timeout(idle_max).or_else(|_| {
+        parser.process = None;
+        jobs.recv()
+    }) {
+        done(parser.ask(&job));
+    }
+}
+
+pub(crate) struct Process {
+    pub(crate) child: Child,
+    socket: BufReader<UnixStream>,
+    /// The numbers of the schemas that the child has.
+    schemas: SortedSet<u64>,
+    schemas_bytes: usize,
+}
+
+impl Process {
+    /// Whether the process must be replaced. If it was killed while it was idle, the next job isn't to blame.
+    fn is_spent(&mut self) -> bool {
+        self.schemas.len() >= SCHEMAS_MAX
+            || self.schemas_bytes >= SCHEMAS_BYTES_MAX
+            || !matches!(self.child.try_wait(), Ok(None))
     }
 
-    pub(crate) fn kill(&mut self) {
+    fn ask(&mut self, Job { task, source, payload }: &Job) -> io::Result<Reply> {
+        let number = source.as_ref().map_or(u64::MAX, |it| it.number).to_ne_bytes();
+        let unknown = source.as_ref().filter(|it| self.schemas.insert(it.number));
+        let json = unknown.map_or(&[][..], |it| &it.json);
+        self.schemas_bytes += json.len();
+        send(self.socket.get_mut(), &[task, &number, json, payload])?;
+        let [bytes, note] = receive(&mut self.socket)?;
+        Ok(Reply { bytes, note: String::from_utf8(note).ok().filter(|note| !note.is_empty()) })
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
         // These calls fail only if the process has ended already.
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-
-    fn ask(&mut self, what: &str, request: [&[u8]; 4]) -> Result<(Option<String>, Option<String>), String> {
-        let response = send(self.socket.get_mut(), &request).and_then(|()| receive(&mut self.socket));
-        let text = |bytes: Vec<u8>| String::from_utf8(bytes).ok().filter(|text| !text.is_empty());
-        let error = match response {
-            Ok([json, note]) => return Ok((text(json), text(note))),
-            Err(error) => error,
-        };
-        self.has_failed = true;
-        self.kill();
-        Err(match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => format!("Decoding this {what} takes too long."),
-            _ => format!(
-                "The decoder has crashed on this {what}, which may need more than {} MiB of memory.",
-                DECODER_BYTES_MAX >> 20
-            ),
-        })
-    }
-}
-
-impl Drop for DecoderProcess {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

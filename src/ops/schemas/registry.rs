@@ -4,7 +4,9 @@
 use crate::frame::SchemaId;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ringlog_base::{SortedMap, SortedSet};
-use serde::{Deserialize, Serialize};
+use ringlog_languages::Source;
+use ringlog_registry::SchemaType;
+use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -44,35 +46,6 @@ pub(crate) trait Servers: Send {
 
     /// Closes the connections, so that the next request sees a changed trust store.
     fn disconnect(&mut self);
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub enum SchemaType {
-    /// Registries leave this type out of their responses.
-    #[default]
-    Avro,
-    Protobuf,
-    Json,
-}
-
-impl SchemaType {
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            SchemaType::Avro => "Avro",
-            SchemaType::Protobuf => "Protobuf",
-            SchemaType::Json => "JSON Schema",
-        }
-    }
-}
-
-/// A schema with all that it refers to.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Schema {
-    pub(crate) schema_type: SchemaType,
-    /// Names and texts. Each text follows those that it refers to, so the schema itself is the last. It has no name.
-    pub(crate) files: Vec<(String, String)>,
 }
 
 /// The response to a request for a schema.
@@ -138,7 +111,7 @@ impl Registry {
         id: SchemaId,
         servers: &mut dyn Servers,
         deadline: Option<Instant>,
-    ) -> Result<Schema, String> {
+    ) -> Result<Source, String> {
         let mut search = Search { servers, deadline, names: SortedSet::new(), files: Vec::new(), bytes: 0 };
         let document = self.document(&path_of(id), &mut search)?;
         let schema_type = document.schema_type.unwrap_or_default();
@@ -146,7 +119,7 @@ impl Registry {
         if schema_type != SchemaType::Json {
             self.collect("", &document, &mut search)?;
         }
-        Ok(Schema { schema_type, files: search.files })
+        Ok(Source { schema_type, files: search.files })
     }
 
     /// Remembers that a schema can't be used.

@@ -4,9 +4,11 @@
 #[path = "decoder_tests.rs"]
 mod decoders;
 
-use crate::process::Launcher;
 use crate::registry::{Registry, Servers};
-use crate::{Framed, Reading, SchemaId, SchemaRegistry, SchemaType};
+use crate::{
+    Framed, Job, Origin, PackedSource, Parser, ParserAccess, Reading, SchemaId, SchemaRegistry, SchemaType,
+    SharedParser, Task,
+};
 use ringlog_base::SortedMap;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -55,7 +57,7 @@ pub(crate) fn reference(name: &str) -> Value {
     json!({ "name": name, "subject": name, "version": 1 })
 }
 
-/// Only a child process has this variable, which `Launcher` sets, and no other.
+/// Only a child process has this variable, which `Parser` sets, and no other.
 fn is_child() -> bool {
     std::env::vars_os().map(|(name, _)| name).eq(["MIMALLOC_ARENA_RESERVE"])
 }
@@ -75,12 +77,28 @@ fn idle_process() {
     }
 }
 
+#[test]
+fn crashing_process() {
+    if is_child() {
+        let _ = std::io::Read::read(&mut std::io::stdin(), &mut [0]);
+    }
+}
+
+fn parser() -> Parser {
+    let arguments = &["--test-threads=1", "--exact", "tests::decoder_process"];
+    Parser { arguments, time_max: Duration::from_secs(120), process: None }
+}
+
 fn registry(servers: FakeServers) -> SchemaRegistry {
-    let launcher = Launcher {
-        arguments: &["--test-threads=1", "--exact", "tests::decoder_process"],
-        time_max: Duration::from_secs(120),
-    };
-    SchemaRegistry { registry: Registry::default(), servers: Box::new(servers), launcher }
+    SchemaRegistry {
+        origin: Origin::Servers(Registry::default(), Box::new(servers)),
+        parser: ParserAccess::Own(parser()),
+    }
+}
+
+fn parser_of(registry: &mut SchemaRegistry) -> &mut Parser {
+    let ParserAccess::Own(parser) = &mut registry.parser else { panic!("the tests have their own") };
+    parser
 }
 
 /// A registry whose schemas have the IDs from 1 on. Each has all the references.
@@ -126,21 +144,56 @@ fn json_keeps_its_digits_and_becomes_one_line() {
 fn the_next_record_is_decoded_after_the_decoder_has_crashed() {
     let mut registry = with_schemas("JSON", &["{}", "{}"], &[]);
     let mut decoder = registry.decoder();
-    for (id, what) in [(1, "record"), (2, "schema")] {
+    for id in [1, 2] {
         assert_eq!(shown(decoder.decode(&framed(1, b"7"))), "7");
-        decoder.process.as_mut().unwrap().kill();
+        *parser_of(decoder.source) =
+            Parser { arguments: &["--exact", "tests::crashing_process"], ..parser() };
         let note = shown(decoder.decode(&framed(id, b"7")));
-        assert!(note.starts_with(&format!("The decoder has crashed on this {what}")), "{note}");
+        assert!(note.starts_with("The parser has crashed"), "{note}");
+        parser_of(decoder.source).arguments = parser().arguments;
     }
     assert_eq!(shown(decoder.decode(&framed(1, b"7"))), "7");
     assert!(shown(decoder.decode(&framed(2, b"7"))).contains("crashed"), "the schema isn't tried again");
 }
 
 #[test]
+fn no_job_is_blamed_for_a_child_that_was_killed_while_idle() {
+    let mut registry = with_schemas("JSON", &["{}"], &[]);
+    let mut decoder = registry.decoder();
+    for _ in 0..2 {
+        assert_eq!(shown(decoder.decode(&framed(1, b"7"))), "7");
+        let child = &mut parser_of(decoder.source).process.as_mut().unwrap().child;
+        child.kill().and_then(|()| child.wait()).unwrap();
+    }
+}
+
+#[test]
+fn a_shared_child_ends_when_it_is_idle() {
+    let source =
+        PackedSource::new(&ringlog_languages::Source { schema_type: SchemaType::Json, files: Vec::new() });
+    let job = || Job::new(&Task::Decode { indexes: Vec::new() }, Some(source.clone()), b"7".to_vec());
+    let shared = SharedParser::start_with(parser(), Duration::from_millis(20)).unwrap();
+    let (sender, threads) = std::sync::mpsc::channel();
+    shared.begin(
+        job(),
+        Box::new(move |_| sender.send(std::fs::canonicalize("/proc/thread-self").unwrap()).unwrap()),
+    );
+    let (children, begun) = (threads.recv().unwrap().join("children"), Instant::now());
+    while std::fs::read_to_string(&children).is_ok_and(|list| !list.is_empty()) {
+        assert!(begun.elapsed() < Duration::from_secs(120));
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert_eq!(shared.ask(job()).unwrap().bytes, b"7", "the next child gets the schema again");
+}
+
+#[test]
 fn a_decoder_that_hangs_is_ended() {
     let mut registry = with_schemas("JSON", &["{}"], &[]);
-    registry.launcher =
-        Launcher { arguments: &["--exact", "tests::idle_process"], time_max: Duration::from_millis(300) };
+    *parser_of(&mut registry) = Parser {
+        arguments: &["--exact", "tests::idle_process"],
+        time_max: Duration::from_millis(300),
+        process: None,
+    };
     let [note] = read(registry, [b"7"]);
     assert!(note.ends_with("takes too long."), "{note}");
 }

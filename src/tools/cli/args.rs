@@ -267,6 +267,10 @@ pub struct ClusterFlags {
     /// its client port, and its admin port 552 higher.
     #[arg(long, value_name = "PORT", default_value_t = 9092)]
     pub port: u16,
+    /// Give every broker a listener for the schema registry. Its port is 1011 lower than the client port, so 8081 for the
+    /// first broker.
+    #[arg(long)]
+    pub schema_registry: bool,
     /// Security protocol of the brokers' listeners.
     #[arg(
         long,

@@ -15,6 +15,9 @@ use std::time::Duration;
 /// Distance between a node's port for clients and its port for peers.
 const PEER_PORT_OFFSET: u16 = 1000;
 
+/// How far a broker's port for the schema registry lies below its port for clients. The usual ports are 8081 and 9092.
+const REGISTRY_PORT_OFFSET: u16 = 1011;
+
 /// Maximum number of polls while waiting for all nodes to serve: 60 s in total.
 const START_POLLS_MAX: u32 = 1200;
 
@@ -31,10 +34,14 @@ const PEER_SECRET: &str = "peer.secret";
 /// A node prints this text once it serves clients.
 const SERVING_LINE: &str = "\n  clients: bootstrap server ";
 
+/// The URL of a broker's schema registry follows this text.
+const REGISTRY_LINE: &str = "\n  schema registry: ";
+
 struct LocalNode {
     id: u16,
     /// The port for clients; `None` if the node is only a coordinator.
     port: Option<u16>,
+    registry_port: Option<u16>,
     peer_port: u16,
     admin_port: u16,
     name: String,
@@ -91,11 +98,16 @@ fn plan_nodes(flags: &ClusterFlags) -> Result<Vec<LocalNode>, String> {
     if last > u32::from(u16::MAX) {
         return Err(format!("--port {}: leaves no ports for so many nodes and their peers", flags.port));
     }
+    if flags.schema_registry && flags.port <= REGISTRY_PORT_OFFSET {
+        return Err(format!("--port {}: leaves no lower port for the schema registry", flags.port));
+    }
     let node = |nth: u16| {
         let (is_broker, id) = (nth < brokers, nth + 1);
         LocalNode {
             id,
             port: is_broker.then(|| flags.port + nth),
+            registry_port: (is_broker && flags.schema_registry)
+                .then(|| flags.port - REGISTRY_PORT_OFFSET + nth),
             peer_port: flags.port + PEER_PORT_OFFSET + nth,
             admin_port: flags.port + ADMIN_PORT_OFFSET + nth,
             name: format!("{}-{id}", if is_broker { "broker" } else { "coordinator" }),
@@ -140,6 +152,9 @@ fn configuration(
     ];
     if let Some(port) = node.port {
         keys.push(("listeners", text(&format_args!("{}://127.0.0.1:{port}", flags.protocol))));
+    }
+    if let Some(port) = node.registry_port {
+        keys.push(("schema.registry.listener", text(&format_args!(":{port}"))));
     }
     keys.extend([
         ("default.replication.factor", factor.to_string()),
@@ -264,6 +279,14 @@ fn print_summary(nodes: &[LocalNode], dir: &Path, program: &Path) {
     }
     let first = &nodes[0].name;
     let _ = writeln!(out, "bootstrap servers: {}", servers.join(","));
+    let registry = |node| {
+        let log = fs::read_to_string(log_path(dir, node)).ok()?;
+        Some(log.split_once(REGISTRY_LINE)?.1.lines().next()?.to_owned())
+    };
+    let urls: Vec<String> = nodes.iter().filter_map(registry).collect();
+    if !urls.is_empty() {
+        let _ = writeln!(out, "schema registry: {}", urls.join(","));
+    }
     let _ = writeln!(out, "logs: {}", dir.join("*.log").display());
     let config = dir.join(format!("{first}.toml"));
     let _ = writeln!(out, "a node alone: {} start --config {}", program.display(), config.display());
@@ -307,6 +330,7 @@ mod tests {
     fn flags(brokers: u16, coordinators: Option<u16>) -> ClusterFlags {
         ClusterFlags {
             n_minus_one: false,
+            schema_registry: true,
             brokers,
             coordinators,
             port: 9092,
@@ -340,6 +364,7 @@ mod tests {
         assert_eq!(confs[2].cluster.peer_advertised, "127.0.0.1:10094");
         let admin = confs[0].net.admin_listen.as_ref().unwrap();
         assert!(admin.address == ConfigLayers::default().value("admin.listen").0 && !admin.is_default);
+        assert_eq!(confs[1].net.registry_listener.as_ref().unwrap().address, "127.0.0.1:8082");
         assert_eq!(confs[1].topics.replication_factor, 3);
         assert_eq!(confs[1].topics.partitions, 7);
         assert_eq!(confs[1].layers.value("min.insync.replicas").0, "1", "`--set` has precedence");

@@ -36,8 +36,10 @@ use logging::ProcessLog;
 use ringlog_base::escape::printable_lines;
 use ringlog_commands::Task;
 use ringlog_conf::BrokerConf;
+use ringlog_conf::HttpListener;
 use ringlog_node::{Node, RecentLog};
 use ringlog_rt::print_line;
+use ringlog_schemas::SharedParser;
 use std::rc::Rc;
 
 /// Runs the command line and returns the process's exit code.
@@ -136,9 +138,20 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
 }
 
 fn run_node(conf: BrokerConf, log: ProcessLog, recent: RecentLog) -> Result<(), String> {
+    let parser = SharedParser::start().map_err(|error| format!("no thread can be started: {error}"))?;
     let node = Node::open(conf, Box::new(move || Rc::new(log.clone())), recent)?;
-    ringlog_pages::serve(node.handle(), node.cluster_id(), node.conf(), node.metrics(), node.admin_tls()?)?;
-    node.run()
+    let (id, conf, metrics) = (node.cluster_id(), node.conf(), node.metrics());
+    ringlog_pages::serve(
+        node.handle(),
+        id,
+        conf,
+        metrics,
+        node.http_tls(HttpListener::Admin)?,
+        parser.clone(),
+    )?;
+    let tls = node.http_tls(HttpListener::Registry)?;
+    let registry_port = ringlog_pages::serve_registry(node.handle(), id, conf, metrics, tls, parser)?;
+    node.run(registry_port)
 }
 
 fn format_dir(dir: &std::path::Path) -> Result<(), Vec<String>> {

@@ -6,6 +6,7 @@
     reason = "the server has a socket and a thread of its own, and its tokens are valid now; a test fails if it does"
 )]
 
+use crate::broker::{Launch, TestDir};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine;
@@ -75,6 +76,21 @@ impl AuthorizationServer {
 
     pub(crate) fn url(&self) -> String {
         format!("https://localhost:{}/keys", self.address.port())
+    }
+
+    /// A broker whose clients log in with this server's tokens.
+    pub(crate) fn trusted_by(&self, scratch: &TestDir) -> Launch {
+        let authorities = scratch.0.join("authorities.pem");
+        std::fs::write(&authorities, &self.certificate).expect("the file can be written");
+        Launch::new(scratch)
+            .shards(1)
+            .set("sasl.enabled.mechanisms", "OAUTHBEARER")
+            .set("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT")
+            .set("sasl.oauthbearer.jwks.endpoint.url", self.url())
+            .set("org.apache.kafka.sasl.oauthbearer.allowed.urls", self.url())
+            .set("sasl.oauthbearer.allow.unverified.issuer", "true")
+            .set("sasl.oauthbearer.allow.unverified.audience", "true")
+            .set("ssl.truststore.location", authorities.display())
     }
 
     /// Replaces the key. From now on, only the new one is published.

@@ -11,7 +11,7 @@ mod files;
 mod writer;
 
 use futures_lite::future::or;
-use ringlog_audit::{AuditLog, Bursts, Entry, Page, Stream, Written};
+use ringlog_audit::{AuditLog, Bursts, Entry, PATIENCE, Page, Stream, Written};
 use ringlog_io::Runtime as _;
 use ringlog_rt::{RtWorld, spawn_helper};
 use std::path::PathBuf;
@@ -21,8 +21,6 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The longest that a request waits for its lines. A hung disk must not block requests that don't need it.
-const PATIENCE: Duration = Duration::from_millis(400);
 const READ_PATIENCE: Duration = Duration::from_secs(10);
 /// The most entries that wait for the disk. Further ones are only counted.
 const WAITING_MAX: usize = 50_000;
@@ -82,6 +80,54 @@ impl Audit {
         _ = done.recv_timeout(PATIENCE);
     }
 
+    /// See `AuditLog::announce`.
+    pub(crate) fn announce(&self, entries: Vec<Entry>) -> u64 {
+        let entries = entries.into_iter().map(|it| self.stamped(it)).collect();
+        let mut state = self.lock();
+        state.last_number += 1;
+        let number = state.last_number;
+        state.work.announced.push((number, entries));
+        number
+    }
+
+    /// See `AuditLog::write`. Returns whether there is something to wait for.
+    pub(crate) fn write(&self, mut entries: Vec<Entry>, announced: Option<u64>) -> bool {
+        // Changes also go to the broker's log, for log collectors and in case the audit disk fails.
+        for Entry { author, action, name, details, result, .. } in
+            entries.iter().filter(|it| it.stream == Stream::Changes)
+        {
+            let (user, host, details) =
+                (&author.user, &author.host, (!details.is_null()).then(|| details.to_string()));
+            let details = details.as_deref().map(|it| &it[..it.floor_char_boundary(1024)]);
+            tracing::info!(target: "audit", user, host, action, name, details, result, "a change");
+        }
+        let (now_ms, mut state) = (self.now_ms(), self.lock());
+        entries.retain(|it| match it.stream {
+            Stream::Changes => true,
+            Stream::Routine => state.bursts[0].admits(it, now_ms),
+            Stream::Refusals => state.bursts[1].admits(it, now_ms),
+        });
+        let (work, has_lines) = (&mut state.work, !entries.is_empty());
+        // If the change ended before its announcement was written, drop the announcement. Otherwise announcements would
+        // pile up while the disk hangs.
+        work.announced.retain(|(number, _)| Some(*number) != announced);
+        work.ended.extend(announced);
+        let room = WAITING_MAX.saturating_sub(work.entries.len());
+        work.lost += entries.len().saturating_sub(room) as u64;
+        work.entries.extend(entries.into_iter().take(room).map(|it| self.stamped(it)));
+        has_lines || announced.is_some()
+    }
+
+    /// Calls `done` when all earlier lines are durable, or at once if the disk hangs.
+    pub(crate) fn when_written(&self, done: Box<dyn FnOnce(()) + Send>) {
+        let mut state = self.lock();
+        if state.busy_since.is_some_and(|since| since.elapsed() > PATIENCE) {
+            return done(());
+        }
+        state.work.waiting.push(Box::new(|_| done(())));
+        self.has_work.notify_one();
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,53 +172,18 @@ impl ShardAudit {
         let (audit, world) = (self.audit.clone(), self.world.clone());
         audit.has_work.notify_one();
         Box::pin(async move {
-            if audit.lock().busy_since.is_some_and(|since| since.elapsed() > PATIENCE) {
-                return;
-            }
-            let done = world.wait_for_answer(|answer| {
-                audit.lock().work.waiting.push(Box::new(|_| answer(())));
-                audit.has_work.notify_one();
-            });
-            or(done, world.sleep(PATIENCE)).await;
+            or(world.wait_for_answer(|done| audit.when_written(done)), world.sleep(PATIENCE)).await
         })
     }
 }
 
 impl AuditLog for ShardAudit {
     fn announce(&self, entries: Vec<Entry>) -> (u64, Written) {
-        let entries = entries.into_iter().map(|it| self.audit.stamped(it)).collect();
-        let mut state = self.audit.lock();
-        state.last_number += 1;
-        let number = state.last_number;
-        state.work.announced.push((number, entries));
-        (number, self.written())
+        (self.audit.announce(entries), self.written())
     }
 
-    fn write(&self, mut entries: Vec<Entry>, announced: Option<u64>) -> Option<Written> {
-        // Changes also go to the broker's log, for log collectors and in case the audit disk fails.
-        for Entry { author, action, name, details, result, .. } in
-            entries.iter().filter(|it| it.stream == Stream::Changes)
-        {
-            let (user, host, details) =
-                (&author.user, &author.host, (!details.is_null()).then(|| details.to_string()));
-            let details = details.as_deref().map(|it| &it[..it.floor_char_boundary(1024)]);
-            tracing::info!(target: "audit", user, host, action, name, details, result, "a change");
-        }
-        let (now_ms, mut state) = (self.audit.now_ms(), self.audit.lock());
-        entries.retain(|it| match it.stream {
-            Stream::Changes => true,
-            Stream::Routine => state.bursts[0].admits(it, now_ms),
-            Stream::Refusals => state.bursts[1].admits(it, now_ms),
-        });
-        let (work, has_lines) = (&mut state.work, !entries.is_empty());
-        // If the change ended before its announcement was written, drop the announcement. Otherwise announcements would
-        // pile up while the disk hangs.
-        work.announced.retain(|(number, _)| Some(*number) != announced);
-        work.ended.extend(announced);
-        let room = WAITING_MAX.saturating_sub(work.entries.len());
-        work.lost += entries.len().saturating_sub(room) as u64;
-        work.entries.extend(entries.into_iter().take(room).map(|it| self.audit.stamped(it)));
-        (has_lines || announced.is_some()).then(|| self.written())
+    fn write(&self, entries: Vec<Entry>, announced: Option<u64>) -> Option<Written> {
+        self.audit.write(entries, announced).then(|| self.written())
     }
 
     fn read(&self, cursor: String, since_ms: i64) -> Pin<Box<dyn Future<Output = Page>>> {

@@ -99,6 +99,10 @@ impl NodeContext {
     /// The proposal was refused, or its outcome is unknown.
     pub async fn propose_schemas(&self, proposal: Proposal) -> Result<(), Refusal> {
         self.view().read().check_registry().map_err(Refusal::Unavailable)?;
+        if proposal == Proposal::default() && !self.conf().cluster.has_peers() {
+            // A single broker has every change that it has answered.
+            return Ok(());
+        }
         let added = proposal.steps.iter().filter_map(|step| match step {
             Step::Add { subject, number, .. } => Some((subject.clone(), *number)),
             _ => None,
@@ -112,9 +116,11 @@ impl NodeContext {
         Ok(())
     }
 
-    /// The most memory that the schema registry may take on each node.
+    /// The most memory that the schema registry may take. Every broker has all schemas, so the smallest decides.
     pub fn schemas_memory_bytes_max(&self) -> usize {
-        256 << 20
+        let own = self.conf().memory.schemas_bytes_max.min(self.pool(PoolKind::Schemas).limit());
+        let cluster = self.view().read();
+        cluster.schema_limits().values().filter_map(|it| usize::try_from(*it).ok()).fold(own, usize::min)
     }
 
     pub fn work_memory(&self) -> WorkMemory {

@@ -4,7 +4,7 @@ use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, Withdrawal};
 use ringlog_conf::BrokerConf;
 use ringlog_group::{OFFSETS_TOPIC, partition_of};
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,12 +20,21 @@ pub struct MetadataView {
     /// The number of metadata records that all replicas here have applied. `state` is ahead while a replica is being
     /// opened.
     replicas_applied: Cell<u64>,
+    observer: OnceCell<Observer>,
 }
+
+type Observer = Box<dyn Fn(Arc<ClusterState>)>;
 
 impl MetadataView {
     #[inline]
     pub fn read(&self) -> Ref<'_, ClusterState> {
         Ref::map(self.state.borrow(), Arc::as_ref)
+    }
+
+    /// Gives `observer` the metadata now and after each change, before the command that has made the change is answered.
+    pub fn observe(&self, observer: Observer) {
+        observer(self.state.borrow().clone());
+        assert!(self.observer.set(observer).is_ok(), "the metadata has one observer");
     }
 
     /// The partitions for which the metadata is probably wrong in naming this broker as the leader.
@@ -80,6 +89,7 @@ impl MetadataWriter {
     }
 
     pub fn replace(&self, state: Arc<ClusterState>) {
+        self.0.observer.get().inspect(|observer| observer(state.clone()));
         self.0.state.replace(state);
     }
 

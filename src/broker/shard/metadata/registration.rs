@@ -286,14 +286,19 @@ impl BrokerLifecycle {
     }
 }
 
-/// Tells the active controller how many replicas this broker can bear, as soon as the cluster's version allows that.
+/// Tells the active controller how many replicas and schemas this broker can bear, as soon as the cluster's version allows that.
 async fn report_memory_task(node: Rc<NodeContext>) {
-    let (broker, count) = (node.id(), node.conf().replicas_max());
-    while node.view().read().replicas_max(broker) != Some(count) && !node.is_draining() {
+    let (broker, count, bytes) =
+        (node.id(), node.conf().replicas_max(), node.conf().memory.schemas_bytes_max as u64);
+    let is_reported = || {
+        let cluster = node.view().read();
+        cluster.replicas_max(broker) == Some(count) && cluster.schema_limits().get(&broker) == Some(&bytes)
+    };
+    while !is_reported() && !node.is_draining() {
         let is_known = node.view().read().metadata_version() >= ringlog_cluster::MetadataVersion::V0_5;
-        if !is_known
-            || node.command(vec![Command::LimitReplicas { broker, count }]).await != [CommandOutcome::Done]
-        {
+        let commands =
+            vec![Command::LimitReplicas { broker, count }, Command::LimitSchemas { broker, bytes }];
+        if !is_known || node.command(commands).await.iter().any(|it| *it != CommandOutcome::Done) {
             node.world().next_period(std::time::Duration::from_secs(5)).await;
         }
     }

@@ -11,8 +11,7 @@ use ringlog_audit::{Author, Entry};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_cluster::Endpoint;
-use ringlog_conf::AdminListen;
-use ringlog_conf::{Listener, PUBLISHED_KEY, SecurityProtocol};
+use ringlog_conf::{HttpListener, Listener, PUBLISHED_KEY, SecurityProtocol};
 use ringlog_io::Stream;
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
 use ringlog_security::acl::Authorizer;
@@ -185,24 +184,26 @@ impl Logins {
 
     pub async fn log_in_operator(
         &self,
+        at: HttpListener,
         proof: &OperatorProof,
         host: &str,
     ) -> Result<(Principal, Sight), OperatorRefusal> {
         let mut claimed = None;
-        let outcome = self.authenticate_operator(proof, host, &mut claimed).await;
+        let outcome = self.authenticate_operator(at, proof, host, &mut claimed).await;
         let cluster = self.node.view().read();
         if let Err(OperatorRefusal::Unknown(reason)) = outcome {
             // An unknown name isn't logged: it may be a password typed into the wrong field.
             let principal =
                 claimed.as_ref().filter(|it| cluster.users().contains_key(it.name())).map(Principal::as_str);
-            self.node.audit([Entry::failed_login(AdminListen::KEY, reason).by(&Author::new(
+            self.node.audit([Entry::failed_login(at.key(), reason).by(&Author::new(
                 principal.unwrap_or_default(),
                 host,
                 "",
             ))]);
             if let Some(suppressed) = self.node.may_log("operator") {
                 let principal = claimed.as_ref().map(shortened);
-                tracing::info!(target: "authorizer", principal, host, reason, suppressed, "refused a login at admin.listen");
+                let listener = at.key();
+                tracing::info!(target: "authorizer", principal, host, reason, suppressed, "refused a login at {listener}");
             }
         }
         let (principal, acls) = (outcome?, cluster.acls());
@@ -214,6 +215,7 @@ impl Logins {
     /// Sets `claimed` to the user whose password the client has tried. That user may not exist.
     async fn authenticate_operator(
         &self,
+        at: HttpListener,
         proof: &OperatorProof,
         host: &str,
         claimed: &mut Option<Principal>,
@@ -221,7 +223,7 @@ impl Logins {
         use OperatorRefusal::{Unavailable, Unknown};
         let net = &self.node.conf().net;
         // Until the broker has started, its metadata may lack the ACL that keeps somebody out.
-        let settings = net.admin_login.filter(|_| self.node.has_started()).ok_or(Unavailable)?;
+        let settings = at.login(net).filter(|_| self.node.has_started()).ok_or(Unavailable)?;
         let login = match proof {
             OperatorProof::Certificate(certificate) => {
                 let rules = self.subject_rules[settings.listener].as_ref();

@@ -192,6 +192,7 @@ fn commands_round_trip_and_every_truncation_is_refused() {
     let author = crate::Author { user: "u".into(), host: "h".into() };
     commands.extend([
         Command::LimitReplicas { broker: NodeId(1), count: 2 },
+        Command::LimitSchemas { broker: NodeId(1), bytes: 2 },
         Command::DeclareUsers { broker: NodeId(1), users: [("u".into(), true)].into() },
         Command::ForUser { author, command: Box::new(Command::BalanceLeaders) },
     ]);

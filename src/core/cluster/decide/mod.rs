@@ -108,6 +108,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::LimitReplicas { broker, count } => {
             done(vec![MetadataRecord::ReplicasMax { id: broker, count }])
         }
+        Command::LimitSchemas { broker, bytes } => {
+            done(vec![MetadataRecord::SchemasMax { id: broker, bytes }])
+        }
         Command::DeclareUsers { broker, users } => done(users::declare(state, broker, users)),
         Command::Erase { broker, request } => {
             done(vec![state.storage_record(broker, |it| it.erase = request)])

@@ -33,8 +33,10 @@ impl ClusterState {
                 self.brokers.remove(id).expect("a record names a registered broker");
                 self.dir_stamps.remove(id);
                 self.replica_limits.remove(id);
+                self.schema_limits.remove(id);
             }
             MetadataRecord::ReplicasMax { id, count } => drop(self.replica_limits.insert(*id, *count)),
+            MetadataRecord::SchemasMax { id, bytes } => drop(self.schema_limits.insert(*id, *bytes)),
             MetadataRecord::Author { subject, author, amount } => self.authors.set(subject, author, *amount),
             MetadataRecord::DeclaredUsers { id, users } if users.is_empty() => {
                 drop(self.declared_users.remove(id))

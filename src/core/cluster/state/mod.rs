@@ -41,6 +41,7 @@ pub struct ClusterState {
     /// How many replicas each broker has, and how many it has memory for.
     replica_counts: SortedMap<NodeId, u64>,
     replica_limits: SortedMap<NodeId, u64>,
+    schema_limits: SortedMap<NodeId, u64>,
     pub(super) authors: Authors,
     /// The users that each broker's configuration names.
     pub(super) declared_users: SortedMap<NodeId, DeclaredUsers>,
@@ -321,6 +322,12 @@ impl ClusterState {
     #[must_use]
     pub fn replicas_max(&self, broker: NodeId) -> Option<u64> {
         self.replica_limits.get(&broker).copied()
+    }
+
+    /// The memory that each broker has for the schema registry, as far as it has reported that.
+    #[must_use]
+    pub fn schema_limits(&self) -> &SortedMap<NodeId, u64> {
+        &self.schema_limits
     }
 
     /// The users that a broker's configuration had at its last start.

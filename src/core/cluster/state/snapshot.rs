@@ -47,6 +47,8 @@ impl ClusterState {
         records.extend(
             self.replica_limits.iter().map(|(&id, &count)| MetadataRecord::ReplicasMax { id, count }),
         );
+        records
+            .extend(self.schema_limits.iter().map(|(&id, &bytes)| MetadataRecord::SchemasMax { id, bytes }));
         let declared = self.declared_users.clone().into_iter();
         records.extend(declared.map(|(id, users)| MetadataRecord::DeclaredUsers { id, users }));
         for (name, credentials) in &self.users {

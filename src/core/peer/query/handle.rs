@@ -4,10 +4,15 @@
 use super::{Answer, Query};
 use crate::OperatorRequest;
 use bytes::Bytes;
+use ringlog_audit::Entry;
 use ringlog_base::{NodeId, ShardId};
+use ringlog_cluster::ClusterState;
+use ringlog_conf::HttpListener;
+use ringlog_registry::{Proposal, Refusal};
 use ringlog_security::Principal;
 use ringlog_security::acl::Sight;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// A handle to a running node. Every method blocks for a limited time, so shards must not call these methods.
 pub trait NodeHandle: Send + Sync {
@@ -23,11 +28,38 @@ pub trait NodeHandle: Send + Sync {
     ///
     /// # Errors
     /// The reason why access is refused.
-    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<(Principal, Sight), OperatorRefusal>;
+    fn log_in(
+        &self,
+        at: HttpListener,
+        proof: OperatorProof,
+        address: IpAddr,
+    ) -> Result<(Principal, Sight), OperatorRefusal>;
 
     /// Sends Kafka protocol requests, each to the given broker or by default to this broker. Returns the response
     /// frames in the same order; `None` for a response that doesn't arrive in time.
     fn relay(&self, requests: Vec<(Option<NodeId>, OperatorRequest)>) -> Vec<Option<Bytes>>;
+
+    /// The newest metadata, without a trip to a shard. `None` until the broker serves clients. Drop it soon: a change has to
+    /// copy the metadata if it is still in use.
+    fn metadata(&self) -> Option<Arc<ClusterState>>;
+}
+
+/// Takes the result of a call, on any thread.
+pub type Done<T> = Box<dyn FnOnce(T) + Send>;
+
+/// What the schema registry's listener needs of a node besides. These methods don't block.
+pub trait RegistryHandle: NodeHandle {
+    /// Has the active controller decide. `done` is called when `metadata` has the result. An empty proposal catches up.
+    fn propose(&self, proposal: Proposal, done: Done<Result<(), Refusal>>);
+
+    /// Like `AuditLog::announce`. `None` without an audit log.
+    fn announce(&self, entry: Entry) -> Option<u64>;
+
+    /// Like `AuditLog::write`. Returns whether there is something to wait for.
+    fn audit(&self, entry: Option<Entry>, announced: Option<u64>) -> bool;
+
+    /// Calls `done` when the audit log's earlier lines are durable.
+    fn when_audited(&self, done: Done<()>);
 }
 
 impl dyn NodeHandle + '_ {

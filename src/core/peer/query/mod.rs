@@ -8,7 +8,7 @@ mod tests;
 
 pub use codec::EncodedAnswer;
 pub(crate) use codec::{put_answers, put_query, read_answers, read_query};
-pub use handle::{NodeHandle, OperatorProof, OperatorRefusal};
+pub use handle::{Done, NodeHandle, OperatorProof, OperatorRefusal, RegistryHandle};
 
 use ringlog_base::{Offset, TopicId, TopicPartition};
 use ringlog_group::CommittedOffset;

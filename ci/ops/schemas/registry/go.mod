@@ -1,5 +1,0 @@
-module ringlog/registry
-
-go 1.26.0
-
-require github.com/twmb/franz-go/pkg/sr v1.9.0
