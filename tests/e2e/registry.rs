@@ -11,11 +11,14 @@ use crate::broker::client::one_record_batch;
 use crate::broker::{BrokerProcess, Launch, TestDir, WAIT_MAX, wait_for};
 use crate::commands::Cluster;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use ringlog_rt::{KeyStore, TlsClientConfig, TlsClientSources, write_private_file};
+use ringlog_rt::{KeyStore, write_private_file};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
 
 trait Socket: Read + Write + Send {}
 
@@ -118,7 +121,7 @@ fn schemas_outlast_a_kill_and_reach_the_console_and_the_metrics() {
 
     cluster.expect("topic create orders --partitions 1", "");
     let value = [&[0][..], &id.to_be_bytes(), b"{\"n\":\n7}"].concat();
-    cluster.broker.client().produce("orders", 0, one_record_batch(&value), -1).unwrap();
+    cluster.broker.client().produce("orders", 0, one_record_batch(&value)).unwrap();
     let messages = page(&cluster, None, "/api/messages?topic=orders&from=oldest", None).1;
     assert!(messages.contains(r#""decoded":"{\"n\":7}""#), "{messages}");
     let metrics = page(&cluster, None, "/metrics", None).1;
@@ -224,12 +227,23 @@ fn clients_need_tls_and_are_known_by_their_certificates() {
         .set("ssl.client.auth", "required")
         .set("super.users", "User:CN=alice")
         .start();
+    let certificate = |of: &KeyStore| CertificateDer::from_pem_slice(of.bytes()).unwrap();
     let register = |key_store: Option<&KeyStore>| {
-        let tls =
-            TlsClientConfig::new(&TlsClientSources { trust_store: &own, key_store, verifies_host: true })
-                .unwrap();
-        let session =
-            rustls::ClientConnection::new(tls.client_config(), "127.0.0.1".try_into().unwrap()).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(certificate(&own)).unwrap();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls.unwrap().with_root_certificates(roots);
+        let tls = match key_store {
+            Some(it) => tls
+                .with_client_auth_cert(
+                    vec![certificate(it)],
+                    PrivateKeyDer::from_pem_slice(it.bytes()).unwrap(),
+                )
+                .unwrap(),
+            None => tls.with_no_client_auth(),
+        };
+        let session = rustls::ClientConnection::new(Arc::new(tls), "127.0.0.1".try_into().unwrap()).unwrap();
         let socket = Box::new(rustls::StreamOwned::new(session, connect(&broker)));
         let mut client = Client { socket: BufReader::new(socket), headers: String::new() };
         client

@@ -247,10 +247,8 @@ impl BrokerConf {
         let mut problems = cluster.problems(NodeId(node_id), cluster_id.as_deref());
         let listeners = if cluster.roles.broker { listeners(&layers) } else { Ok(Vec::new()) };
         let listeners = listeners.map_err(|why| problems.extend(why)).unwrap_or_default();
-        let authorizer = authorizer_settings(&layers, &listeners).unwrap_or_else(|why| {
-            problems.extend(why);
-            None
-        });
+        let authorizer = authorizer_settings(&layers, &listeners);
+        let authorizer = authorizer.map_err(|why| problems.extend(why)).unwrap_or_default();
         let serves_strangers =
             authorizer.is_none() && listeners.iter().any(|it| !super::address::is_loopback(&it.listen));
         problems.extend(cluster.security_problems(&layers, serves_strangers));

@@ -28,9 +28,6 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of connections that have sent a request.
-const CONNECTIONS_MAX: usize = 1024;
-
 /// Time limit from the end of a response to the end of the next request's head.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -84,6 +81,8 @@ pub struct ApiSettings {
     pub media_type: &'static str,
     /// The names under which clients know this machine.
     pub own_names: Vec<String>,
+    /// Maximum number of connections that have sent a request.
+    pub connections_max: usize,
     pub body_bytes_max: usize,
     /// The pools for the bodies of requests and of responses.
     pub request_memory: Arc<Pool>,
@@ -121,7 +120,8 @@ impl ApiServer {
     pub fn listen(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let _runtime = self.runtime.enter();
         let listener = bind(address)?;
-        let (bound, open) = (listener.local_addr()?, OpenConnections::new(CONNECTIONS_MAX));
+        let (bound, open) =
+            (listener.local_addr()?, OpenConnections::new(self.service.settings.connections_max));
         self.runtime.spawn(accept(listener, open, self.service.clone()));
         Ok(bound)
     }

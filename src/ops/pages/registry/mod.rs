@@ -19,12 +19,14 @@ use ringlog_http::{Api, ApiRequest, ApiResponse, ApiServer, ApiSettings};
 use ringlog_metrics::NodeMetrics;
 use ringlog_peer::query::RegistryHandle;
 use ringlog_rest::Response;
-use ringlog_rt::{bind_each, listen_addresses, spawn_helper, take_turns_with_shards};
+use ringlog_rt::{bind_each, descriptors_max, listen_addresses, spawn_helper, take_turns_with_shards};
 use ringlog_schemas::SharedParser;
 use serde_json::json;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
+
+const CONNECTIONS_MAX: u64 = 1024;
 
 /// How many steps run on other threads at the same time. Each may build a list of all schemas.
 const STEPS_MAX: usize = 2;
@@ -67,6 +69,8 @@ pub fn serve_registry(
     let settings = ApiSettings {
         media_type: "application/vnd.schemaregistry.v1+json",
         own_names: advertised.chain([host_of(address)]).map(str::to_owned).collect(),
+        // The shards' files need the last quarter of the descriptors.
+        connections_max: (descriptors_max() / 16).clamp(16, CONNECTIONS_MAX) as usize,
         body_bytes_max: ringlog_rest::BODY_BYTES_MAX,
         request_memory: metrics.pool(PoolKind::Requests),
         response_memory: metrics.pool(PoolKind::LargeBatches),
