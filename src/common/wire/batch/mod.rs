@@ -40,6 +40,6 @@ pub use template::{
 };
 pub use validate::{
     BatchContents, BatchError, ClientRules, InvalidRecord, RecordRequirements, ValidBatch,
-    find_invalid_records, validate_client_batch, validate_client_batch_until,
+    find_invalid_records, validate_client_batch, validate_client_batch_until, validate_client_records,
 };
 pub use whole_crc::crc_of_whole;

@@ -47,7 +47,7 @@ fn visit_source(
     limits: DecompressLimits,
     mut each: impl FnMut(RecordSummary) -> bool,
 ) -> Result<(), RecordError> {
-    let mut source = RecordSource { inner: source, left: limits.bytes_max };
+    let mut source = RecordSource::within(source, limits);
     while !source.is_at_end()? {
         if !each(source.read_summary()?) {
             break;
@@ -85,7 +85,11 @@ impl RecordSource<StepDecompressor> {
 impl<R: BufRead> RecordSource<R> {
     /// Reads a batch from a log.
     pub(super) fn new(inner: R) -> Self {
-        RecordSource { inner, left: DecompressLimits::STORED.bytes_max }
+        Self::within(inner, DecompressLimits::STORED)
+    }
+
+    pub(super) fn within(inner: R, limits: DecompressLimits) -> Self {
+        RecordSource { inner, left: limits.bytes_max }
     }
 
     /// Bytes that may still be read before the limit is reached.

@@ -1,10 +1,10 @@
 //! Decodes the records of a batch.
 
 use super::header::{BatchMeta, Codec};
-use super::record_source::{RecordPrefix, RecordSource};
+use super::record_source::{RecordPrefix, RecordSource, RecordSummary};
 use crate::compress::{CompressError, DecompressLimits, decompressor, large_window_bytes};
 use ringlog_base::Offset;
-use ringlog_base::job::NEVER;
+use ringlog_base::job::{Interrupt, NEVER};
 use ringlog_base::limits::{BATCH_HEADER_BYTES, FRAME_BYTES_MAX};
 use std::fmt;
 use std::io::BufRead;
@@ -29,13 +29,29 @@ impl fmt::Display for RecordError {
 
 /// A record that borrows from the decompressed bytes of its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RawRecord<'a> {
+pub(super) struct RawRecord<'a> {
     timestamp_delta: i64,
     offset_delta: i32,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     headers: RecordHeaders<'a>,
     cut: Option<Cut>,
+}
+
+impl<'a> RawRecord<'a> {
+    #[inline]
+    pub(super) fn summary(&self) -> RecordSummary {
+        let (timestamp_delta, offset_delta) = (self.timestamp_delta, self.offset_delta.into());
+        RecordSummary { timestamp_delta, offset_delta, has_key: self.key.is_some() }
+    }
+
+    #[inline]
+    pub(super) fn view(self, meta: &BatchMeta) -> RecordView<'a> {
+        let RawRecord { timestamp_delta, offset_delta, key, value, headers, cut } = self;
+        // Additions wrap around, as in Kafka: a client's batch may contain any numbers, and must not cause a panic.
+        let offset = meta.base_offset.wrapping_add(i64::from(offset_delta));
+        RecordView { offset, timestamp: meta.timestamp_of(timestamp_delta), key, value, headers, cut }
+    }
 }
 
 /// The headers of a record (KIP-82), which have been checked, but are decoded only when they are read.
@@ -45,6 +61,7 @@ pub struct RecordHeaders<'a>(&'a [u8]);
 impl<'a> Iterator for RecordHeaders<'a> {
     type Item = (&'a [u8], Option<&'a [u8]>);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
             return None;
@@ -65,6 +82,7 @@ impl<'a> RawRecords<'a> {
     }
 
     /// The next record. `None` at the end.
+    #[inline]
     fn next_record(&mut self) -> Result<Option<RawRecord<'a>>, RecordError> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -89,6 +107,7 @@ impl<'a> RawRecords<'a> {
     }
 }
 
+#[inline]
 fn take<'a>(bytes: &mut &'a [u8], len: usize) -> Result<&'a [u8], RecordError> {
     let (head, rest) = bytes.split_at_checked(len).ok_or(RecordError::Malformed)?;
     *bytes = rest;
@@ -96,7 +115,19 @@ fn take<'a>(bytes: &mut &'a [u8], len: usize) -> Result<&'a [u8], RecordError> {
 }
 
 /// Decodes a zigzag varint of at most 64 bits.
+#[inline]
 fn varint(bytes: &mut &[u8]) -> Result<i64, RecordError> {
+    // Nearly all have one or two bytes.
+    let (value, rest) = match **bytes {
+        [only @ ..0x80, ref rest @ ..] => (i64::from(only), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (i64::from(low & 0x7f) | i64::from(high) << 7, rest),
+        _ => return long_varint(bytes),
+    };
+    *bytes = rest;
+    Ok((value >> 1) ^ -(value & 1))
+}
+
+fn long_varint(bytes: &mut &[u8]) -> Result<i64, RecordError> {
     let mut value = 0u64;
     for (shift, &byte) in (0u32..64).step_by(7).zip(bytes.iter()) {
         value |= u64::from(byte & 0x7f) << shift;
@@ -108,14 +139,17 @@ fn varint(bytes: &mut &[u8]) -> Result<i64, RecordError> {
     Err(RecordError::Malformed)
 }
 
+#[inline]
 fn length(value: i64) -> Result<Option<usize>, RecordError> {
     if value == -1 { Ok(None) } else { usize::try_from(value).map(Some).map_err(|_| RecordError::Malformed) }
 }
 
+#[inline]
 fn length_of(bytes: &mut &[u8]) -> Result<usize, RecordError> {
     length(varint(bytes)?)?.ok_or(RecordError::Malformed)
 }
 
+#[inline]
 fn nullable<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordError> {
     match length(varint(bytes)?)? {
         None => Ok(None),
@@ -232,7 +266,7 @@ pub struct RecordView<'a> {
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
     pub headers: RecordHeaders<'a>,
-    /// Only `visit_record_starts` cuts records.
+    /// Only `visit_record_starts` and `validate_client_records` cut records.
     pub cut: Option<Cut>,
 }
 
@@ -274,24 +308,30 @@ fn for_each(
     mut each: impl FnMut(RecordView<'_>) -> Result<(), RecordError>,
 ) -> Result<(), RecordError> {
     let meta = whole(batch)?;
+    visit_raw(batch, &meta, DecompressLimits::STORED, NEVER, bytes_max, |record| each(record.view(&meta)))
+}
+
+/// Calls `each` with every record of a whole batch. A record that must be copied is cut at `bytes_max`.
+pub(super) fn visit_raw(
+    batch: &[u8],
+    meta: &BatchMeta,
+    limits: DecompressLimits,
+    interrupt: Interrupt<'_>,
+    bytes_max: usize,
+    mut each: impl FnMut(RawRecord<'_>) -> Result<(), RecordError>,
+) -> Result<(), RecordError> {
     let payload = &batch[BATCH_HEADER_BYTES..meta.bytes];
-    let mut view = |RawRecord { timestamp_delta, offset_delta, key, value, headers, cut }: RawRecord<'_>| {
-        // Additions wrap around, as in Kafka: a client's batch may contain any numbers, and must not cause a panic.
-        let offset = meta.base_offset.wrapping_add(i64::from(offset_delta));
-        each(RecordView { offset, timestamp: meta.timestamp_of(timestamp_delta), key, value, headers, cut })
-    };
     match meta.codec().ok_or(RecordError::Malformed)? {
         Codec::None => {
             let mut records = RawRecords::new(payload);
             while let Some(record) = records.next_record()? {
-                view(record)?;
+                each(record)?;
             }
             Ok(())
         }
         codec => {
-            let source = decompressor(codec, payload, DecompressLimits::STORED, NEVER)
-                .map_err(RecordError::Compression)?;
-            visit_stream(RecordSource::new(source), bytes_max, view)
+            let source = decompressor(codec, payload, limits, interrupt).map_err(RecordError::Compression)?;
+            visit_stream(RecordSource::within(source, limits), bytes_max, each)
         }
     }
 }

@@ -6,8 +6,8 @@
 //! partition.
 
 use super::header::{BatchMeta, Codec, LENGTH_END};
-use super::record_source::visit_summaries;
-use super::records::RecordError;
+use super::record_source::{RecordSummary, visit_summaries};
+use super::records::{RecordError, RecordView, visit_raw};
 use crate::compress::{CompressError, DecompressLimits, has_linked_lz4_blocks};
 use ringlog_base::ErrorCode;
 use ringlog_base::job::{Interrupt, NEVER};
@@ -230,6 +230,41 @@ pub fn validate_client_batch_until(
     limits: DecompressLimits,
     interrupt: Interrupt<'_>,
 ) -> Result<ValidBatch, BatchError> {
+    let meta = check_header(bytes, rules)?;
+    let mut tally = Tally::new(meta);
+    visit_summaries(bytes, &meta, limits, interrupt, |record| tally.add(record))?;
+    tally.end()
+}
+
+/// Like `validate_client_batch_until`, and shows each record to `inspect` in the same pass. A compressed record is cut
+/// at the size of the largest window. `inspect` returns false to interrupt the validation.
+///
+/// # Errors
+/// The first rule that the batch breaks, or `Interrupted`.
+pub fn validate_client_records(
+    bytes: &[u8],
+    rules: &ClientRules,
+    limits: DecompressLimits,
+    interrupt: Interrupt<'_>,
+    mut inspect: impl FnMut(RecordView<'_>) -> bool,
+) -> Result<ValidBatch, BatchError> {
+    let meta = check_header(bytes, rules)?;
+    let mut tally = Tally::new(meta);
+    visit_raw(bytes, &meta, limits, interrupt, limits.window_bytes_max, |record| {
+        if !tally.add(record.summary()) {
+            Err(RecordError::Malformed)
+        } else if inspect(record.view(&meta)) {
+            Ok(())
+        } else {
+            Err(RecordError::Compression(CompressError::Interrupted))
+        }
+    })?;
+    tally.end()
+}
+
+/// Checks all but the records.
+#[inline]
+fn check_header(bytes: &[u8], rules: &ClientRules) -> Result<BatchMeta, BatchError> {
     let whole = batch_bytes(bytes)?.ok_or(BatchError::Missing)?;
     if bytes[MAGIC_AT] != 2 {
         return Err(BatchError::Magic);
@@ -266,31 +301,43 @@ pub fn validate_client_batch_until(
     if meta.codec() == Some(Codec::Lz4) && has_linked_lz4_blocks(&batch[BATCH_HEADER_BYTES..]) {
         return Err(BatchError::LinkedBlocks);
     }
-    Ok(ValidBatch { meta, contents: check_records(batch, &meta, limits, interrupt)? })
+    Ok(meta)
 }
 
-/// Checks every record.
-fn check_records(
-    batch: &[u8],
-    meta: &BatchMeta,
-    limits: DecompressLimits,
-    interrupt: Interrupt<'_>,
-) -> Result<BatchContents, BatchError> {
-    let mut contents = BatchContents { has_null_keys: false, timestamps: None };
-    let mut next = 0;
-    let mut in_place = true;
-    visit_summaries(batch, meta, limits, interrupt, |record| {
-        in_place = record.offset_delta == next && next < i64::from(meta.count);
-        next += 1;
+/// Checks the offsets of a batch's records, and sums up their contents.
+struct Tally {
+    batch: ValidBatch,
+    next: i64,
+    in_place: bool,
+}
+
+impl Tally {
+    #[inline]
+    fn new(meta: BatchMeta) -> Self {
+        let contents = BatchContents { has_null_keys: false, timestamps: None };
+        Tally { batch: ValidBatch { meta, contents }, next: 0, in_place: true }
+    }
+
+    /// Returns whether the record has the right offset.
+    #[inline]
+    fn add(&mut self, record: RecordSummary) -> bool {
+        let ValidBatch { meta, contents } = &mut self.batch;
+        self.in_place = record.offset_delta == self.next && self.next < i64::from(meta.count);
+        self.next += 1;
         contents.has_null_keys |= !record.has_key;
         let timestamp = meta.base_timestamp.wrapping_add(record.timestamp_delta);
         if timestamp != -1 {
             let (smallest, largest) = contents.timestamps.unwrap_or((timestamp, timestamp));
             contents.timestamps = Some((smallest.min(timestamp), largest.max(timestamp)));
         }
-        in_place
-    })?;
-    if in_place && next == i64::from(meta.count) { Ok(contents) } else { Err(BatchError::Record) }
+        self.in_place
+    }
+
+    #[inline]
+    fn end(self) -> Result<ValidBatch, BatchError> {
+        let is_whole = self.in_place && self.next == i64::from(self.batch.meta.count);
+        if is_whole { Ok(self.batch) } else { Err(BatchError::Record) }
+    }
 }
 
 /// A topic's requirements for each record.

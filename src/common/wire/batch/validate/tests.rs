@@ -14,7 +14,9 @@ fn builder(codec: Codec) -> BatchBuilder {
 }
 
 fn check(bytes: &[u8]) -> Result<ValidBatch, BatchError> {
-    validate_client_batch(bytes, &RULES)
+    let checked = validate_client_batch(bytes, &RULES);
+    assert_eq!(validate_client_records(bytes, &RULES, DecompressLimits::LOWEST, NEVER, |_| true), checked);
+    checked
 }
 
 /// Applies a change to a batch, and updates the CRC.
@@ -67,6 +69,18 @@ fn damaged_records_are_refused_under_every_codec() {
         });
         assert!(matches!(check(&cut), Err(BatchError::Damaged | BatchError::Record)), "{codec:?}");
     }
+}
+
+#[test]
+fn showing_the_records_changes_no_verdict() {
+    let good = builder(Codec::None).record_with_headers(5000, None, Some(&[7; 200]), &[(b"a", b"b")]).build();
+    for at in BATCH_HEADER_BYTES..good.len() {
+        for byte in [0, 1, 2, 3, 0x7f, 0x80, 0xff] {
+            _ = check(&changed(&good, put(at, [byte])));
+        }
+    }
+    let stopped = validate_client_records(&good, &RULES, DecompressLimits::LOWEST, NEVER, |it| it.offset < 2);
+    assert_eq!(stopped, Err(BatchError::Interrupted));
 }
 
 #[test]
