@@ -14,16 +14,41 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts.
 const PAUSE: Duration = Duration::from_millis(30);
+/// Time between two proposals that only catch up. Any client can cause them, and each costs the voters a flush.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
 impl MetadataQuorum {
     /// Sends a local task's commands to the active controller. Answers when all shards of this node have applied
     /// the result.
     pub(crate) fn propose(self: &Rc<Self>, from: Origin, commands: Vec<Command>) {
         let this = self.clone();
+        if matches!(&commands[..], [Command::Schemas(it)] if it.steps.is_empty() && it.expected.is_empty()) {
+            let mut waiting = self.catching_up.borrow_mut();
+            let is_first = waiting.is_none();
+            waiting.get_or_insert_default().push(from);
+            drop(waiting);
+            if is_first {
+                self.node.world().spawn(this.catch_up_task(commands));
+            }
+            return;
+        }
         self.node.world().spawn(async move {
             let outcomes = this.forward(commands).await;
             this.node.with_outbox(|out| out.answer(from, outcomes));
         });
+    }
+
+    /// Sends one empty proposal for all tasks that wait. A task that comes meanwhile waits for the next one, because it
+    /// may need a later change.
+    async fn catch_up_task(self: Rc<Self>, commands: Vec<Command>) {
+        let take = || self.catching_up.borrow_mut().as_mut().map(std::mem::take);
+        while let Some(waiting) = take().filter(|waiting| !waiting.is_empty()) {
+            let outcomes = self.forward(commands.clone()).await;
+            self.node
+                .with_outbox(|out| waiting.into_iter().for_each(|from| out.answer(from, outcomes.clone())));
+            self.node.world().sleep(CATCH_UP_PAUSE).await;
+        }
+        self.catching_up.take();
     }
 
     /// Repeats the commands if the controller changes, even if this node was the controller. Apache Kafka's brokers also

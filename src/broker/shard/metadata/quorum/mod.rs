@@ -48,7 +48,7 @@ use controller::Controller;
 use locator::ControllerLocator;
 use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
-use ringlog_base::{NodeId, Semaphore};
+use ringlog_base::{NodeId, Origin, Semaphore};
 use ringlog_cluster::{ClusterState, Command, Handover, MetadataRecord};
 use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
@@ -77,6 +77,8 @@ pub(super) struct MetadataQuorum {
     signals: Signals,
     /// The proposals that announce their elections to leaders.
     announcers: Rc<Semaphore>,
+    /// The tasks that wait for the next attempt to catch up. `None` if no `catch_up_task` runs.
+    catching_up: RefCell<Option<Vec<Origin>>>,
 }
 
 struct State {
@@ -171,6 +173,7 @@ impl MetadataQuorum {
             state,
             signals,
             announcers: Rc::new(Semaphore::new(handover::ASKING_MAX)),
+            catching_up: RefCell::default(),
         })
     }
 
