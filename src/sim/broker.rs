@@ -295,6 +295,7 @@ impl SimNode {
             cluster_id: self.conf.cluster_id.clone().unwrap_or_else(|| "simulated".to_owned()),
             peer_secrets: None,
             token_verifiers: SortedMap::new(),
+            checker: std::sync::Arc::new(crate::checker::LocalChecker),
             objects: self.bucket.get().map(|it| Box::new(it.clone()) as _),
             clean_epoch,
             pools,

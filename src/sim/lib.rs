@@ -16,6 +16,7 @@ mod admin;
 mod bad_disks;
 pub mod broker;
 mod catch_up;
+mod checker;
 pub mod client;
 mod cluster;
 mod committed;

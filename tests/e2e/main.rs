@@ -26,4 +26,5 @@ mod settings;
 mod storage;
 mod stored;
 mod tiering;
+mod validation;
 mod versions;

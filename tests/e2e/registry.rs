@@ -25,13 +25,13 @@ trait Socket: Read + Write + Send {}
 impl<T: Read + Write + Send> Socket for T {}
 
 /// One connection, which all its requests use.
-struct Client {
+pub(crate) struct Client {
     socket: BufReader<Box<dyn Socket>>,
     /// Complete lines for each request.
     headers: String,
 }
 
-fn with_registry(launch: Launch) -> Launch {
+pub(crate) fn with_registry(launch: Launch) -> Launch {
     launch.set("schema.registry.listener", ":0")
 }
 
@@ -43,7 +43,7 @@ fn connect(broker: &BrokerProcess) -> TcpStream {
 }
 
 impl Client {
-    fn new(broker: &BrokerProcess) -> Self {
+    pub(crate) fn new(broker: &BrokerProcess) -> Self {
         Client { socket: BufReader::new(Box::new(connect(broker))), headers: String::new() }
     }
 
@@ -72,7 +72,7 @@ impl Client {
         Ok((head[0][9..12].parse().expect("a status"), serde_json::from_slice(&body)?))
     }
 
-    fn call(&mut self, request: &str, body: &Value) -> (u16, Value) {
+    pub(crate) fn call(&mut self, request: &str, body: &Value) -> (u16, Value) {
         self.send(request, body).and_then(|()| self.receive()).expect("it answers")
     }
 

@@ -28,7 +28,9 @@ use ringlog_rt::{
     spawn_helper,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::{DirSetup, Shard, ShardMessage, ShardSetup, SharedDisk, StartWatch, TokenVerifiers};
+use ringlog_shard::{
+    DirSetup, PayloadChecker, Shard, ShardMessage, ShardSetup, SharedDisk, StartWatch, TokenVerifiers,
+};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -52,6 +54,7 @@ pub(crate) struct ShardContext {
     pub(crate) peer_secrets: Option<Arc<PeerSecrets>>,
     /// The verifiers of clients' bearer tokens, by listener name.
     pub(crate) token_verifiers: TokenVerifiers,
+    pub(crate) checker: Arc<dyn PayloadChecker>,
     /// The broker epoch of the last shutdown, if that was clean.
     pub(crate) clean_epoch: Option<BrokerEpoch>,
     /// The listeners for clients, in the order of `conf.net.listeners`. Empty if this process isn't a broker.
@@ -195,6 +198,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         cluster_id: ctx.cluster_id.clone(),
         peer_secrets: ctx.peer_secrets.clone(),
         token_verifiers: ctx.token_verifiers.clone(),
+        checker: ctx.checker.clone(),
         clean_epoch: ctx.clean_epoch,
         pools: ctx.pools.clone(),
         time: ctx.time.clone(),

@@ -24,7 +24,7 @@ use ringlog_rt::{
     ConnectionLimiter, NOTIFY_SOCKET, RtConf, ServiceManager, TlsConfig, print_line, read_private_file,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::SharedDisk;
+use ringlog_shard::{PayloadChecker, SharedDisk};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, channel};
@@ -51,7 +51,12 @@ impl Node {
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn open(mut conf: BrokerConf, log: LogForShard, recent_log: RecentLog) -> Result<Self, String> {
+    pub fn open(
+        mut conf: BrokerConf,
+        log: LogForShard,
+        recent_log: RecentLog,
+        checker: Arc<dyn PayloadChecker>,
+    ) -> Result<Self, String> {
         let (shards, owners) = (shard_count(&conf), owner_count(&conf));
         let dirs = NodeDirs::open(&conf, shards)?;
         let paths: Vec<PathBuf> = dirs.used.iter().map(|dir| dir.path.clone()).collect();
@@ -75,6 +80,7 @@ impl Node {
             cluster_id: dirs.used[0].identity.cluster_id.clone(),
             peer_secrets,
             token_verifiers,
+            checker,
             clean_epoch: dirs.clean_epoch(),
             was_clean: dirs.was_clean(),
             has_crashed: dirs.has_crashed(),

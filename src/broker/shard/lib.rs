@@ -33,7 +33,7 @@ pub use ringlog_shard_context::message::ShardMessage;
 pub use ringlog_shard_context::node::SharedTime;
 pub use ringlog_shard_metadata::{CLOCK_FILE, clock_file_at};
 pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
-pub use ringlog_shard_requests::TokenVerifiers;
+pub use ringlog_shard_requests::{PayloadChecker, TokenVerifiers};
 pub use ringlog_storage::{RESERVE_FILE, RESERVE_STEP_BYTES, SharedDisk};
 pub use setup::{DirSetup, ShardSetup};
 pub use start_watch::StartWatch;

@@ -93,7 +93,9 @@ impl Shard {
         let tiering = Tiering::new(&replicas, setup.objects);
         let partitions = Partitions::new(replicas, storage, tiering.clone(), &dirs, tables.node.clone());
         let room = partitions.storage().backpressure();
-        let requests = Requests::new(node.clone(), room, mesh.clone(), setup.token_verifiers, tables.stages);
+        let ShardSetup { token_verifiers, checker, .. } = setup;
+        let requests =
+            Requests::new(node.clone(), room, mesh.clone(), token_verifiers, checker, tables.stages);
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
         let shares = Shares::new(node.clone(), partitions.share_log());
         let (interbroker, replication) = (InterBroker::new(node.clone()), Replication::new(node.clone()));

@@ -9,7 +9,7 @@ use ringlog_io::{Files, Mesh, World};
 use ringlog_metrics::ShardTables;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_shard_context::node::SharedTime;
-use ringlog_shard_requests::TokenVerifiers;
+use ringlog_shard_requests::{PayloadChecker, TokenVerifiers};
 use ringlog_storage::SharedDisk;
 
 use std::path::PathBuf;
@@ -31,6 +31,7 @@ pub struct ShardSetup {
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
     pub peer_secrets: Option<Arc<PeerSecrets>>,
     pub token_verifiers: TokenVerifiers,
+    pub checker: Arc<dyn PayloadChecker>,
     /// The broker epoch of the previous process, if that stopped cleanly.
     pub clean_epoch: Option<BrokerEpoch>,
     /// The broker's memory, which all its shards share.

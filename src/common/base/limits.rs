@@ -225,6 +225,9 @@ pub const UNVERIFIED_BATCHES_PER_PRODUCER_MAX: usize = DEEP_PIPELINE_MAX;
 /// The most memory that the child process that parses schemas and records can allocate.
 pub const PARSER_BYTES_MAX: usize = 128 << 20;
 
+/// The memory of the compiled schemas against which a broker checks payloads, unless a single one takes more.
+pub const SHAPES_BYTES_MAX: usize = 16 << 20;
+
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(SEGMENT_HEADER_BYTES.is_multiple_of(BLOCK_BYTES));

@@ -1,6 +1,6 @@
 //! Divides `memory.bytes` into pools. `docs/guide/memory.md` has the same table for operators.
 
-use ringlog_base::limits::PARSER_BYTES_MAX;
+use ringlog_base::limits::{PARSER_BYTES_MAX, SHAPES_BYTES_MAX};
 use ringlog_base::memory::{PoolKind, Pools};
 
 const MIB: usize = 1 << 20;
@@ -73,7 +73,7 @@ pub struct MemorySettings {
     remote_bytes: usize,
     /// The most that the schema registry's state may take. It has no floor, because most clusters have few schemas.
     pub schemas_bytes_max: usize,
-    /// The child process that parses schemas.
+    /// The child process that parses schemas, and the shapes that it has compiled.
     parser_bytes: usize,
     /// The memory that pools borrow beyond their floors.
     pub common_bytes: usize,
@@ -112,7 +112,7 @@ impl MemorySettings {
                 configured => configured,
             },
             schemas_bytes_max: total / 8,
-            parser_bytes: if demands.has_registry { PARSER_BYTES_MAX } else { 0 },
+            parser_bytes: if demands.has_registry { PARSER_BYTES_MAX + SHAPES_BYTES_MAX } else { 0 },
             work_bytes: share(1).max(MIB),
             remote_bytes: match demands {
                 MemoryDemands { has_store: true, .. } => share(12).clamp(32 * MIB, 4096 * MIB),

@@ -43,6 +43,7 @@ families! {
     Counter CLIENT_SENT = "client_sent_bytes_total", "Bytes of responses, by client ID.";
     Counter TOPIC_PRODUCED = "topic_produced_bytes_total", "Record bytes accepted from producers, by topic.";
     Counter TOPIC_RECORDS = "topic_produced_records_total", "Records accepted from producers, by topic.";
+    Counter TOPIC_INVALID = "topic_invalid_records_total", "Records that have failed schema validation, refused or not, by topic.";
     Counter TOPIC_FETCHED = "topic_fetched_bytes_total", "Record bytes sent to consumers, by topic.";
     Gauge TOPIC_SIZE = "topic_size_bytes", "Size of the topic's replicas on this broker.";
     Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that wait for a group, without markers, aborted and deleted records.";

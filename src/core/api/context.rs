@@ -150,6 +150,7 @@ pub struct Context<'a> {
     pub random: &'a dyn Fn() -> u64,
     pub sessions: &'a RefCell<FetchSessions>,
     pub producer_ids: &'a RefCell<ProducerIdBlock>,
+    pub schemas: &'a super::SchemaAccess,
     pub subject: &'a RefCell<super::RequestSubject>,
     /// The operations that `allows` has denied so far, for the shard to log.
     pub refused: RefCell<Option<RefusedOperations>>,

@@ -12,10 +12,14 @@
 //!   clients retry. The connection then ends, so that no later request overtakes these batches.
 //! - A batch that would skip one that its partition has just rejected with a retriable error gets that error too.
 //! - A mirrored topic is read-only: error 44, or error 19 while it is being promoted.
+//! - A topic may demand records that fit its schemas (`schemas`): error 87, or error 19 if they can't be checked now.
 //! - Errors that Kafka returns without a message have one.
 
 mod checks;
+mod schemas;
 mod topic_codec;
+
+pub use schemas::SchemaAccess;
 
 use super::{
     Api, Authorized, Context, Plan, has_replica, leads, partition_of, resolve, resolve_topic, steps,
@@ -34,6 +38,7 @@ use ringlog_wire::generated::produce_response::{
 };
 use ringlog_wire::generated::{ProduceRequest, ProduceResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use schemas::{Faults, Objection};
 
 pub(super) const API: Api = Api { key: 0, name: "Produce", min: 0, served_min: 3, max: 13, plan };
 
@@ -55,8 +60,10 @@ struct RequestParams {
 /// The result for one partition: an error, or the index of the call that will deliver the result.
 enum PendingProduce {
     Rejected(Rejection),
-    /// If there is an error, the batch is rejected, and the call only reads the log start offset for the response.
+    /// If there is an error, the batch is rejected, and the call only tells the partition or reads its log start offset.
     Call(usize, Option<Rejection>),
+    /// The batch is rejected because of records that don't fit the topic's schemas. The call counts them.
+    Invalid(usize, Box<Faults>),
     /// The batch still has to be validated on a helper thread.
     Unchecked(TopicPartition),
 }
@@ -138,6 +145,7 @@ impl Admission {
         let (refusal, codec) = found.map_or((None, None), |topic| {
             (admit(context, topic, params).err(), topic_codec::configured_codec(context, topic))
         });
+        let demands = found.ok().and_then(|topic| context.schemas.demands(context.cluster, topic));
         if !*is_within_topic {
             // Don't keep a slice of the request: it would hold the whole frame in memory while the response waits for
             // followers.
@@ -161,14 +169,15 @@ impl Admission {
                     let meta = records.and_then(|bytes| BatchMeta::read(&bytes));
                     match meta.filter(|meta| meta.is_idempotent() && has_replica(context, partition)) {
                         Some(meta) => {
-                            calls.push(PartitionCall { partition, op: PartitionOp::Misdirected(meta) });
+                            let op = PartitionOp::Reject(meta, ErrorCode::NotLeaderOrFollower);
+                            calls.push(PartitionCall { partition, op });
                             PendingProduce::Call(calls.len() - 1, None)
                         }
                         None => PendingProduce::Rejected((ErrorCode::NotLeaderOrFollower, None)),
                     }
                 }
                 Ok((topic, partition)) => {
-                    match checks.check(context, topic, codec, records.unwrap_or_default()) {
+                    match checks.check(context, topic, codec, demands.clone(), records.unwrap_or_default()) {
                         Some(checked) => add_call(context, partition, checked, params, calls),
                         None => PendingProduce::Unchecked(partition),
                     }
@@ -180,12 +189,24 @@ impl Admission {
     }
 
     /// Lets a helper thread check the batches that the shard has deferred, and appends all batches.
-    fn finish(self, context: &Context<'_>) -> Plan {
-        let Admission { params, mut calls, checks, mut topics, .. } = self;
-        if !checks.needs_job() {
-            return append(context, calls, topics, params.acks);
+    fn finish(mut self, context: &Context<'_>) -> Plan {
+        if !self.checks.needs_job() {
+            return append(context, self.calls, self.topics, self.params.acks);
         }
-        Plan::compute(checks, move |context, checks| {
+        if self.checks.is_behind() {
+            return Plan::CatchUp(Box::new(|context, has_succeeded| {
+                self.checks.end_catching_up(context, has_succeeded);
+                self.finish(context)
+            }));
+        }
+        Plan::compute(std::mem::take(&mut self.checks), move |context, checks| {
+            if checks.is_behind() {
+                return Admission { checks, ..self }.finish(context);
+            }
+            if checks.has_caught_up_in_vain() {
+                context.schemas.missed_ms.set(context.now_ms);
+            }
+            let Admission { params, mut calls, mut topics, .. } = self;
             let mut results = checks.into_results();
             for (_, pending) in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
                 if let PendingProduce::Unchecked(partition) = *pending
@@ -279,7 +300,10 @@ fn add_call(
 ) -> PendingProduce {
     let refused = |error: BatchError| (error.error_code(), Some(Str::from(error.message())));
     let (op, refusal) = match checked {
-        Ok(checks::CheckedBatch { bytes: batch, meta, contents }) => {
+        Ok(checks::CheckedBatch { bytes: batch, meta, contents, objection }) => {
+            if let Some(refused) = objection.and_then(|it| add_objection(partition, meta, *it, calls)) {
+                return refused;
+            }
             let id = params.transactional_id.as_ref().filter(|_| meta.is_transactional());
             let transaction = match id.map(|id| transaction(context, id, partition.topic)).transpose() {
                 Ok(transaction) => transaction,
@@ -293,6 +317,34 @@ fn add_call(
     };
     calls.push(PartitionCall { partition, op });
     PendingProduce::Call(calls.len() - 1, refusal)
+}
+
+/// Tells the partition what the validation has found. Returns the result if the batch isn't appended.
+fn add_objection(
+    partition: TopicPartition,
+    meta: BatchMeta,
+    objection: Objection,
+    calls: &mut Vec<PartitionCall>,
+) -> Option<PendingProduce> {
+    let call = calls.len();
+    let (op, pending) = match objection {
+        Objection::Invalid(faults) => {
+            let op =
+                PartitionOp::CountInvalid { records: faults.count as u64, example: faults.example.clone() };
+            (op, (!faults.refused.is_empty()).then(|| PendingProduce::Invalid(call, Box::new(faults))))
+        }
+        Objection::Undecided(why) => {
+            // All clients retry this error, and know that the batch wasn't appended.
+            let error = ErrorCode::NotEnoughReplicas;
+            (
+                PartitionOp::Reject(meta, error),
+                Some(PendingProduce::Call(call, Some((error, Some(why.into()))))),
+            )
+        }
+        Objection::Behind => unreachable!("the batch is checked again when the broker has caught up"),
+    };
+    calls.push(PartitionCall { partition, op });
+    pending
 }
 
 fn answer(context: &Context<'_>, topics: Vec<PendingTopic>, replies: &[PartitionReply], acks: i16) -> Plan {
@@ -334,7 +386,13 @@ fn outcome(pending: PendingProduce, replies: &[PartitionReply]) -> (Produced, Op
     match pending {
         PendingProduce::Rejected((error, message)) => (failed(error), message),
         PendingProduce::Unchecked(_) => (failed(ErrorCode::UnknownServerError), None),
+        PendingProduce::Invalid(call, _) => {
+            outcome(PendingProduce::Call(call, Some((ErrorCode::InvalidRecord, None))), replies)
+        }
         PendingProduce::Call(call, refusal) => match (replies.get(call), refusal) {
+            (Some(PartitionReply::Produced(produced)), Some((error, message))) if produced.error == error => {
+                (produced.clone(), message)
+            }
             (Some(PartitionReply::Produced(produced)), _) => {
                 (produced.clone(), produced.message.map(Str::from_static))
             }
@@ -355,9 +413,13 @@ fn response(
     name: &Str,
     id: TopicId,
     index: PartitionIndex,
-    pending: PendingProduce,
+    mut pending: PendingProduce,
     replies: &[PartitionReply],
 ) -> PartitionProduceResponse {
+    let (mut count, mut record_errors) = match &mut pending {
+        PendingProduce::Invalid(_, faults) => (faults.count, std::mem::take(&mut faults.refused)),
+        _ => (0, Vec::new()),
+    };
     let (produced, mut message) = outcome(pending, replies);
     let find = || resolve(context, name, id, context.header.version >= IDS_FROM, index).ok();
     let leader = || {
@@ -368,7 +430,6 @@ fn response(
             leader_epoch: partition.leader_epoch.0,
         })
     };
-    let mut record_errors = Vec::new();
     if let Some(invalid_records) = &produced.invalid_records {
         let partition = format!("{}-{index}", find().map_or("", |(topic, _)| &topic.name));
         record_errors = invalid_records
@@ -376,9 +437,10 @@ fn response(
             .iter()
             .map(|fault| record_error(invalid_records, fault, &partition))
             .collect();
-        if produced.error == ErrorCode::InvalidRecord && !record_errors.is_empty() {
-            message = Some(summary(invalid_records, &record_errors).into());
-        }
+        count = invalid_records.count;
+    }
+    if produced.error == ErrorCode::InvalidRecord && !record_errors.is_empty() {
+        message = Some(summary(count, &record_errors).into());
     }
     let names_leader =
         produced.error == ErrorCode::NotLeaderOrFollower && context.header.version >= LEADER_HINT_FROM;
@@ -413,15 +475,14 @@ fn record_error(
 }
 
 /// The error message of a batch that is rejected because of its records. The text is Kafka's.
-fn summary(invalid_records: &InvalidRecords, errors: &[BatchIndexAndErrorMessage]) -> String {
+fn summary(count: usize, errors: &[BatchIndexAndErrorMessage]) -> String {
     let shown = errors.iter().take(3).map(|error| {
         let message = error.batch_index_error_message.as_deref().unwrap_or_default();
         format!("RecordError(batchIndex={}, message='{message}')", error.batch_index)
     });
     format!(
-        "One or more records have been rejected due to {} record errors in total, and only showing the first three \
+        "One or more records have been rejected due to {count} record errors in total, and only showing the first three \
          errors at most: [{}]",
-        invalid_records.count,
         shown.collect::<Vec<_>>().join(", ")
     )
 }
@@ -432,5 +493,7 @@ fn endpoint(context: &Context<'_>, id: NodeId) -> Option<NodeEndpoint> {
     Some(NodeEndpoint { node_id: id.0, host, port, rack: broker.rack.clone() })
 }
 
+#[cfg(test)]
+pub(super) mod schema_tests;
 #[cfg(test)]
 mod tests;

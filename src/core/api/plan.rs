@@ -81,6 +81,9 @@ pub enum Plan {
     /// Propose commands to the active controller. The request continues when they are committed and applied on every
     /// shard.
     Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),
+    /// Wait until this broker has all schemas that are registered by now. The continuation learns whether that has
+    /// succeeded. The connection's later requests wait until this request has resumed.
+    CatchUp(PlanContinuation<bool>),
     /// Perform an action on a mirror, which may need its source and other brokers.
     AlterMirror(Box<AlterMirrorRequest>, PlanContinuation<Box<AlterMirrorResponse>>),
     /// Ask all brokers for the progress of mirrors.

@@ -54,6 +54,10 @@ pub(super) struct Fixture {
     pub(super) node: NodeInfo,
     sessions: RefCell<FetchSessions>,
     producer_ids: RefCell<ProducerIdBlock>,
+    pub(super) schemas: super::SchemaAccess,
+    /// How often requests have caught up with the controller, which decides `overtaking` first.
+    pub(super) catch_ups: usize,
+    pub(super) is_stale: bool,
     drawn: Cell<u64>,
     /// Group coordinators, each with the end offset of its log.
     coordinators: RefCell<SortedMap<TopicPartition, (GroupCoordinator, Offset)>>,
@@ -120,6 +124,9 @@ impl Fixture {
             },
             sessions: RefCell::new(FetchSessions::new(Allowance::new(&Pool::new(1 << 20), 1))),
             producer_ids: RefCell::default(),
+            schemas: super::SchemaAccess::new(std::sync::Arc::new(super::k00_produce::schema_tests::Checker)),
+            catch_ups: 0,
+            is_stale: false,
             drawn: Cell::new(0),
             coordinators: RefCell::default(),
             transactions: RefCell::default(),
@@ -357,7 +364,9 @@ impl Fixture {
                 Plan::ReadAudit { then, .. } => self.with_context(&header, |it| then(it, Ok((vec![], None)))),
                 Plan::Audit(_, then) | Plan::After(_, then) => self.with_context(&header, |it| then(it, ())),
                 Plan::DescribeMirrors(_, then) => self.with_context(&header, |it| then(it, Box::default())),
-                Plan::Shares(..) | Plan::ShareFetch(..) => self.perform_share(&header, plan),
+                Plan::Shares(..) | Plan::ShareFetch(..) | Plan::CatchUp(_) => {
+                    self.perform_rare(&header, plan)
+                }
                 Plan::Fetch(plan) => {
                     // The shard's tests cover reading records.
                     let records = self.records.clone();
@@ -376,8 +385,12 @@ impl Fixture {
         }
     }
 
-    fn perform_share(&mut self, header: &RequestHeader, plan: Plan) -> Plan {
+    fn perform_rare(&mut self, header: &RequestHeader, plan: Plan) -> Plan {
         match plan {
+            Plan::CatchUp(then) => {
+                self.catch_ups += 1;
+                Plan::Cluster(Vec::new(), Box::new(|context, _| then(context, true)))
+            }
             Plan::Shares(calls, then) => {
                 let mut execute = |ringlog_base::Call { partition, op }| {
                     let step = match op {
@@ -507,12 +520,13 @@ impl Fixture {
             conf: &self.conf,
             node: &self.node,
             active_controller: Some(NodeId(1)),
-            is_stale: false,
+            is_stale: self.is_stale,
             now_ms: NOW_MS,
             stopwatch: &|| Duration::ZERO,
             random: &random,
             sessions: &self.sessions,
             producer_ids: &self.producer_ids,
+            schemas: &self.schemas,
             subject: &RefCell::default(),
             refused: RefCell::default(),
             count_mutations: &|_, _| true,

@@ -9,6 +9,7 @@ mod command;
 mod configs;
 mod cordon;
 mod decide;
+mod demand;
 mod demotion;
 mod entry;
 mod growth;
@@ -43,6 +44,7 @@ pub use command::{
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use cordon::{INTERNAL_KEYS, LOG_DIRS_KEY};
 pub use decide::{check_config_change, check_new_mirrored_topic, decide, find_mirror, registry_outcome};
+pub use demand::Demand;
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use growth::InternalReplicas;

@@ -6,6 +6,7 @@ mod json;
 mod language;
 mod protobuf;
 mod question;
+mod shape;
 mod tree;
 
 pub use avro::Avro;
@@ -14,6 +15,7 @@ pub use language::{Finding, Form, Language, Severity, Source};
 pub use protobuf::Protobuf;
 pub use question::{Answer, Question, answer};
 pub use ringlog_registry::{REFERENCES_MAX, SCHEMA_BYTES_MAX};
+pub use shape::shape_of;
 
 /// A schema that is nested more deeply is refused.
 pub const DEPTH_MAX: usize = 100;

@@ -8,7 +8,7 @@ use ringlog_base::{Offset, SortedMap, plural};
 use ringlog_cluster::{
     ClusterState, Mirror, Omission, OmissionCause, OmittedSubject, SourceTopic, Topic, is_followed_setting,
 };
-use ringlog_conf::topic::{check_value, normalize};
+use ringlog_conf::topic::{check_value, counterpart, normalize};
 use ringlog_wire::Str;
 
 pub const ENDED: &str = "the mirror was promoted as a whole, and copies nothing more; delete it when its source is out of use, \
@@ -119,7 +119,10 @@ pub fn settings(
             continue;
         }
         let why = match check_value(key, value) {
-            _ if !defaults.contains_key(key) => "Ringlog doesn't have this setting".to_owned(),
+            _ if !defaults.contains_key(key) => match counterpart(key) {
+                Some(own) => format!("Ringlog has {own} instead, which can be set after the promotion"),
+                None => "Ringlog doesn't have this setting".to_owned(),
+            },
             _ if crate::tiering::is_adopted(key) => continue,
             _ if key != MIN_ISR && !is_followed_setting(key) => match is_explicit && differs {
                 true => "it concerns only the source's replicas".to_owned(),

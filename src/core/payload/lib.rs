@@ -2,13 +2,17 @@
 //! *shape*, a table of types, in the confined process. The broker only walks a payload along that table.
 
 mod avro;
+mod checker;
+mod frame;
 mod protobuf;
 
 pub use avro::{AvroField, AvroShape, AvroType};
+pub use checker::{PayloadChecker, Shape};
+pub use frame::{Framed, RecordPart, SchemaId};
 pub use protobuf::{ProtobufField, ProtobufKind, ProtobufMessage, ProtobufNested, ProtobufShape};
 
 /// Why a payload doesn't fit its schema.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Misfit {
     /// The names of the fields that lead to the fault, joined by dots. It is empty for the payload as a whole.
     pub field: String,

@@ -180,6 +180,16 @@ impl Registry {
         numbers.filter_map(|it| self.version(subject, it.2)).max_by_key(|it| !it.is_deleted)
     }
 
+    /// The subjects that begin with `prefix` and have an ID, in a version that may be soft-deleted. They are sorted.
+    pub fn subjects_with<'a>(
+        &'a self,
+        key: &'a SchemaKey,
+        prefix: &'a Name,
+    ) -> impl Iterator<Item = &'a Name> {
+        let from = self.holders.range((key.clone(), prefix.clone(), i32::MIN)..);
+        from.take_while(move |it| it.0 == *key && it.1.starts_with(&**prefix)).map(|(_, subject, _)| subject)
+    }
+
     /// The schemas that refer to a version.
     pub fn referrers<'a>(
         &'a self,

@@ -35,9 +35,15 @@ impl Patience {
 #[derive(Clone, Debug)]
 pub enum PartitionOp {
     Produce(ProduceOp),
-    /// Reject a batch of an idempotent producer, because another broker leads. The replica remembers the batch, since
-    /// it may lead when the producer's next one arrives.
-    Misdirected(BatchMeta),
+    /// Reject a batch with a retriable error, for example because another broker leads. The replica remembers the batch
+    /// of an idempotent producer, since the cause may be gone when the next one arrives.
+    Reject(BatchMeta, ErrorCode),
+    /// Count records that have failed the topic's validation. The reply is `Described`.
+    CountInvalid {
+        records: u64,
+        /// What is wrong with one of them.
+        example: Str,
+    },
     /// Look up the offset for a timestamp, or for one of the special timestamps of ListOffsets (-1 to -6).
     ListOffset {
         /// The leader epoch that the client expects; -1 if it sent no epoch.

@@ -2,8 +2,8 @@
 
 use ringlog_base::{ErrorCode, Order, ShardId, SortedMap};
 use ringlog_metrics::families::{
-    API_ERRORS, API_REQUESTS, CLIENT_RECEIVED, CLIENT_SENT, MetricFamily, TOPIC_FETCHED, TOPIC_PRODUCED,
-    TOPIC_RECORDS, TOPIC_SIZE,
+    API_ERRORS, API_REQUESTS, CLIENT_RECEIVED, CLIENT_SENT, MetricFamily, TOPIC_FETCHED, TOPIC_INVALID,
+    TOPIC_PRODUCED, TOPIC_RECORDS, TOPIC_SIZE,
 };
 use ringlog_metrics::{MetricsText, Sources, TopSeries};
 use ringlog_peer::query::{Answer, ApiUse, NodeHandle, Query, SLICE};
@@ -14,7 +14,7 @@ const CLIENTS_MAX: usize = 100;
 
 /// Tracks which topics and clients have their own series.
 pub(crate) struct Usage {
-    topics: TopSeries<3>,
+    topics: TopSeries<4>,
     clients: TopSeries<2>,
 }
 
@@ -63,13 +63,14 @@ fn read_clients(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, 
     Some(clients)
 }
 
-/// Bytes in, records in, bytes out and size of each topic, by shard and topic ID.
-fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, Sources<4>>> {
+/// Bytes in, records in, bytes out, invalid records and size of each topic, by shard and topic ID.
+fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, Sources<5>>> {
     let entries_in = |answer| if let Answer::Topics(slice) = answer { Some(slice) } else { None };
     let list = read_list(node, shards, entries_in, |last| Query::Topics { after: last.map(|it| it.id) });
-    let mut topics: SortedMap<String, Sources<4>> = SortedMap::new();
+    let mut topics: SortedMap<String, Sources<5>> = SortedMap::new();
     for (shard, it) in list? {
-        let counts = [it.produced_bytes, it.produced_records, it.fetched_bytes, it.size_bytes];
+        let counts =
+            [it.produced_bytes, it.produced_records, it.fetched_bytes, it.invalid_records, it.size_bytes];
         topics.entry(it.topic.to_string()).or_default().insert(format!("{}/{}", shard.0, it.id), counts);
     }
     Some(topics)
@@ -114,19 +115,21 @@ impl Usage {
         }
     }
 
-    fn write_topics(&mut self, topics: &SortedMap<String, Sources<4>>, text: &mut MetricsText) {
-        let traffic = |sources: &Sources<4>| {
-            let counts = sources.iter().map(|(source, [bytes_in, records, bytes_out, _])| {
-                (source.clone(), [*bytes_in, *records, *bytes_out])
+    fn write_topics(&mut self, topics: &SortedMap<String, Sources<5>>, text: &mut MetricsText) {
+        let traffic = |sources: &Sources<5>| {
+            let counts = sources.iter().map(|(source, [bytes_in, records, bytes_out, invalid, _])| {
+                (source.clone(), [*bytes_in, *records, *bytes_out, *invalid])
             });
             counts.collect()
         };
         self.topics.update(topics.iter().map(|(name, sources)| (name.clone(), traffic(sources))).collect());
-        for (nth, family) in [TOPIC_PRODUCED, TOPIC_RECORDS, TOPIC_FETCHED].into_iter().enumerate() {
+        for (nth, family) in
+            [TOPIC_PRODUCED, TOPIC_RECORDS, TOPIC_FETCHED, TOPIC_INVALID].into_iter().enumerate()
+        {
             let own = self.topics.own().map(|(name, counts)| (name, counts[nth]));
             write_by_name(text, family, "topic", own, self.topics.rest().map(|counts| counts[nth]));
         }
-        let size = |sources: &Sources<4>| sources.values().map(|[.., size]| size).sum();
+        let size = |sources: &Sources<5>| sources.values().map(|[.., size]| size).sum();
         let mut sizes: Vec<(&str, u64)> =
             topics.iter().map(|(name, sources)| (name.as_str(), size(sources))).collect();
         sizes.order_by_key(|(_, size)| std::cmp::Reverse(*size));

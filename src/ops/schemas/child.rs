@@ -4,10 +4,11 @@ use crate::JSON_BYTES_MAX;
 use crate::process::{receive, send};
 use crate::task::{Reply, Task};
 #[cfg(feature = "schemas")]
-use crate::{avro::AvroSchema, protobuf::ProtobufSchema};
+use crate::{avro::AvroSchema, json::JsonValidator, protobuf::ProtobufSchema};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::PARSER_BYTES_MAX;
 use ringlog_languages::Source;
+use ringlog_payload::{Misfit, Shape};
 use ringlog_registry::SchemaType;
 use serde::de::IgnoredAny;
 use std::cell::OnceCell;
@@ -45,12 +46,12 @@ pub fn run_decoder() -> io::Result<()> {
 fn perform(task: Task, schema: Option<&Known>, payload: &[u8]) -> Result<Reply, String> {
     let schema = || schema.ok_or("The task needs a schema");
     match task {
-        Task::Language(question) => {
-            let mut json = JsonText::default();
-            serde_json::to_writer(&mut json, &ringlog_languages::answer(question))
-                .map_err(|why| format!("The schemas are too large: {why}"))?;
-            Ok(Reply { bytes: json.0, note: None })
-        }
+        Task::Language(question) => json_reply(&ringlog_languages::answer(question)),
+        Task::Shape => match ringlog_languages::shape_of(&schema()?.source) {
+            Shape::Json => schema()?.check_json(&[]).and_then(|_| json_reply(&Shape::Json)),
+            shape => json_reply(&shape),
+        },
+        Task::CheckJson => json_reply(&schema()?.check_json(payload)?),
         Task::PrepareDecoding => schema()?.parsed().map(|_| Reply::default()),
         Task::Decode { indexes } => {
             let mut json = JsonText::default();
@@ -61,15 +62,40 @@ fn perform(task: Task, schema: Option<&Known>, payload: &[u8]) -> Result<Reply, 
     }
 }
 
+fn json_reply(value: &impl serde::Serialize) -> Result<Reply, String> {
+    let mut json = JsonText::default();
+    serde_json::to_writer(&mut json, value).map_err(|why| format!("The schemas are too large: {why}"))?;
+    Ok(Reply { bytes: json.0, note: None })
+}
+
 /// A schema that the parent has sent, and what tasks have made of it.
 struct Known {
     source: Source,
     parsed: OnceCell<Result<Parsed, String>>,
+    #[cfg(feature = "schemas")]
+    validator: OnceCell<Result<JsonValidator, String>>,
 }
 
 impl Known {
     fn new(source: Source) -> Self {
-        Known { source, parsed: OnceCell::new() }
+        Known {
+            source,
+            parsed: OnceCell::new(),
+            #[cfg(feature = "schemas")]
+            validator: OnceCell::new(),
+        }
+    }
+
+    #[cfg(feature = "schemas")]
+    fn check_json(&self, payloads: &[u8]) -> Result<Vec<(usize, Misfit)>, String> {
+        let compile = || JsonValidator::new(&self.source.files).map_err(|why| why.to_string());
+        Ok(self.validator.get_or_init(compile).as_ref()?.check_all(payloads))
+    }
+
+    #[cfg(not(feature = "schemas"))]
+    fn check_json(&self, _: &[u8]) -> Result<Vec<(usize, Misfit)>, String> {
+        Err("this broker can't check JSON payloads; build it with `--features schemas`, or only check IDs"
+            .to_owned())
     }
 
     fn parsed(&self) -> Result<&Parsed, String> {

@@ -7,7 +7,6 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `frame` | the ID of the schema in a key, a value or a header |
 //! | `registry` | which requests go to the registry, and the cache of its responses |
 //! | `http` | makes these requests |
 //! | `own` | schemas from the cluster's own registry |
@@ -15,6 +14,8 @@
 //! | `process` | starts the child process, and asks it |
 //! | `child` | the child process |
 //! | `avro`, `protobuf` | decode a payload, in the child process |
+//! | `checker` | serves topics that demand valid records |
+//! | `json` | checks JSON payloads, in the child process |
 #![expect(
     clippy::disallowed_methods,
     reason = "no shard runs on the threads and in the process that decode records"
@@ -22,9 +23,11 @@
 
 #[cfg(feature = "schemas")]
 mod avro;
+mod checker;
 mod child;
-mod frame;
 mod http;
+#[cfg(feature = "schemas")]
+mod json;
 mod own;
 mod process;
 #[cfg(feature = "schemas")]
@@ -34,9 +37,10 @@ mod task;
 #[cfg(test)]
 mod tests;
 
+pub use checker::ConfinedChecker;
 pub use child::run_decoder;
-pub use frame::{Framed, RecordPart, SchemaId};
 pub use process::{DECODER_ARGUMENT, Parser, SharedParser};
+pub use ringlog_payload::{Framed, RecordPart, SchemaId};
 pub use ringlog_registry::SchemaType;
 pub use task::{Job, PackedSource, Reply, Task};
 

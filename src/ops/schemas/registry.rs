@@ -1,7 +1,7 @@
 //! Gets a schema and the schemas that it refers to, by Confluent's REST API. Any producer can make up IDs, so responses
 //! are cached, requests for unknown schemas are rationed, and a registry that fails is left alone for a while.
 
-use crate::frame::SchemaId;
+use crate::SchemaId;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_languages::Source;

@@ -13,6 +13,10 @@ pub enum Task {
     PrepareDecoding,
     /// Turns the payload into JSON. `indexes` are Protobuf's message indexes, if a header has them.
     Decode { indexes: Vec<u8> },
+    /// The reply's bytes are the JSON of the schema's `Shape`.
+    Shape,
+    /// The payload has JSON texts, each after its length. The reply lists the position and `Misfit` of those that don't fit.
+    CheckJson,
 }
 
 /// A schema in the form in which it is sent. A process gets it only once, and keeps what it has made of it.

@@ -39,8 +39,9 @@ use ringlog_conf::BrokerConf;
 use ringlog_conf::HttpListener;
 use ringlog_node::{Node, RecentLog};
 use ringlog_rt::print_line;
-use ringlog_schemas::SharedParser;
+use ringlog_schemas::{ConfinedChecker, SharedParser};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Runs the command line and returns the process's exit code.
 #[must_use]
@@ -139,7 +140,8 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
 
 fn run_node(conf: BrokerConf, log: ProcessLog, recent: RecentLog) -> Result<(), String> {
     let parser = SharedParser::start().map_err(|error| format!("no thread can be started: {error}"))?;
-    let node = Node::open(conf, Box::new(move || Rc::new(log.clone())), recent)?;
+    let checker = Arc::new(ConfinedChecker::new(parser.clone()));
+    let node = Node::open(conf, Box::new(move || Rc::new(log.clone())), recent, checker)?;
     let (id, conf, metrics) = (node.cluster_id(), node.conf(), node.metrics());
     ringlog_pages::serve(
         node.handle(),

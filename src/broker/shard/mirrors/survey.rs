@@ -6,6 +6,7 @@ use super::source::Source;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::{PartitionIndex, SortedMap, SortedSet, TopicPartition};
 use ringlog_cluster::{Mirror, MirrorCommand, SourceTopic};
+use ringlog_conf::topic::TOPIC_KEYS;
 use ringlog_conf::topic::Tiering;
 use ringlog_io::World;
 use ringlog_mirror::acls::{self, LocalAcls};
@@ -81,7 +82,10 @@ pub(super) async fn changed_topics(
     let defaults: Defaults = {
         let cluster = node.view().read();
         let all = ringlog_conf::topic::describe(&SortedMap::new(), &node.settings(&cluster));
-        all.into_iter().filter_map(|entry| Some((entry.name, entry.value?))).collect()
+        let mut defaults =
+            Defaults::from_iter(TOPIC_KEYS.iter().map(|key| (key.name, key.default.to_owned())));
+        defaults.extend(all.into_iter().filter_map(|entry| Some((entry.name, entry.value?))));
+        defaults
     };
     for some in followed.chunks(TOPICS_AT_ONCE) {
         let names: Vec<String> = some.iter().map(|(name, _)| name.to_string()).collect();

@@ -35,8 +35,9 @@ pub(super) struct PartitionCalls {
 fn needs_of(op: &PartitionOp) -> Needs {
     match op {
         PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Locate { .. } => Needs::Replica,
+        PartitionOp::CountInvalid { .. } => Needs::Replica,
         // A follower remembers the batches that it rejects (`Partition::overtaking_error`).
-        PartitionOp::Produce(_) | PartitionOp::Misdirected(_) => Needs::Replica,
+        PartitionOp::Produce(_) | PartitionOp::Reject(..) => Needs::Replica,
         // The replica checks its role itself, after the client's leader epoch.
         PartitionOp::ListOffset { .. } | PartitionOp::EpochEnd { .. } => Needs::Replica,
         PartitionOp::Mark(_) => Needs::Room,
@@ -194,9 +195,13 @@ impl PartitionCalls {
                 let batch = ProducedBatch { to, op, origin: AppendOrigin::Client, now_ms };
                 self.appends.produce(partition, batch, pending)
             }
-            PartitionOp::Misdirected(meta) => {
-                partition.remember_rejected(&meta, ErrorCode::NotLeaderOrFollower, now_ms);
-                Err(ErrorCode::NotLeaderOrFollower)
+            PartitionOp::Reject(meta, error) => {
+                partition.remember_rejected(&meta, error, now_ms);
+                Err(error)
+            }
+            PartitionOp::CountInvalid { records, example } => {
+                self.appends.count_invalid(partition, records, &example);
+                self.handle_call(partition, to, PartitionOp::Describe, now_ms, pending)
             }
             PartitionOp::Mark(op) => self.appends.mark(partition, to, op, now_ms, pending),
             PartitionOp::Guard { producer_id, producer_epoch } => {
@@ -240,7 +245,10 @@ impl PartitionCalls {
 fn failure(op: &PartitionOp) -> fn(ErrorCode) -> PartitionReply {
     match op {
         PartitionOp::Produce(_) | PartitionOp::Mark(_) => produce::rejected,
-        PartitionOp::Misdirected(_) => |_| produce::rejected(ErrorCode::NotLeaderOrFollower),
+        PartitionOp::Reject(_, ErrorCode::NotLeaderOrFollower) => {
+            |_| produce::rejected(ErrorCode::NotLeaderOrFollower)
+        }
+        PartitionOp::Reject(..) => produce::rejected,
         PartitionOp::Guard { .. } => |error| PartitionReply::Guarded { error, guard: None },
         PartitionOp::Locate { .. } => |error| PartitionReply::Located { error, logs: Vec::new() },
         PartitionOp::Producers => |error| PartitionReply::Producers { error, producers: Vec::new() },
@@ -250,6 +258,8 @@ fn failure(op: &PartitionOp) -> fn(ErrorCode) -> PartitionReply {
         PartitionOp::EpochEnd { .. } => {
             |error| PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 }
         }
-        PartitionOp::Describe => |error| PartitionReply::Described { error, log_start_offset: -1 },
+        PartitionOp::Describe | PartitionOp::CountInvalid { .. } => {
+            |error| PartitionReply::Described { error, log_start_offset: -1 }
+        }
     }
 }

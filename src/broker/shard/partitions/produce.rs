@@ -146,6 +146,16 @@ impl Appends {
         });
     }
 
+    /// Counts records that have failed their topic's validation. A topic that only counts tells nobody else why.
+    pub(super) fn count_invalid(&self, partition: &Partition, records: u64, example: &str) {
+        partition.count_invalid(records);
+        let node = self.replicas.node();
+        if let Some(suppressed) = node.may_log("invalid records") {
+            let partition = node.name_of(partition.key());
+            tracing::info!(partition, records, example, suppressed, "a producer has sent invalid records");
+        }
+    }
+
     pub(super) fn expire_producers_if_short(&self) -> bool {
         self.producer_memory.borrow().expire_if_short(&self.replicas)
     }

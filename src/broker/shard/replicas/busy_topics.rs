@@ -21,6 +21,7 @@ struct Totals {
     topic: Str,
     /// Bytes produced, records produced, and bytes fetched.
     counts: Cell<[u64; 3]>,
+    invalid_records: Cell<u64>,
 }
 
 #[derive(Default)]
@@ -43,9 +44,9 @@ impl BusyTopics {
     pub fn meter(self: &Rc<Self>, id: TopicId, topic: &Str) -> TopicMeter {
         let mut all = self.totals.borrow_mut();
         let known = all.entry(id).or_default();
-        let totals = known
-            .upgrade()
-            .unwrap_or_else(|| Rc::new(Totals { topic: topic.clone(), counts: Cell::default() }));
+        let totals = known.upgrade().unwrap_or_else(|| {
+            Rc::new(Totals { topic: topic.clone(), counts: Cell::default(), invalid_records: Cell::new(0) })
+        });
         *known = Rc::downgrade(&totals);
         TopicMeter { all: self.clone(), counters: Weak::new(), totals }
     }
@@ -69,6 +70,7 @@ impl BusyTopics {
                 produced_records,
                 fetched_bytes,
                 size_bytes: size_of(id),
+                invalid_records: totals.invalid_records.get(),
             })
         };
         self.totals.borrow().range(rest).filter_map(describe).take(most).collect()
@@ -101,6 +103,10 @@ impl BusyTopics {
 }
 
 impl TopicMeter {
+    pub(super) fn add_invalid(&self, records: u64) {
+        self.totals.invalid_records.update(|all| all + records);
+    }
+
     /// Adds bytes produced, records produced, and bytes fetched. An empty fetch leaves a topic quiet.
     pub(super) fn add(&mut self, more: [u64; 3]) {
         if more != [0; 3] {

@@ -400,6 +400,10 @@ impl Partition {
         self.meter.add([meta.bytes as u64, meta.count.unsigned_abs().into(), 0]);
     }
 
+    pub fn count_invalid(&self, records: u64) {
+        self.meter.add_invalid(records);
+    }
+
     pub fn count_fetched(&mut self, bytes: usize) {
         self.traffic.fetched_bytes += bytes as u64;
         self.meter.add([0, 0, bytes as u64]);

@@ -37,6 +37,7 @@ mod usage;
 mod write_room;
 
 pub use logins::TokenVerifiers;
+pub use ringlog_api::PayloadChecker;
 
 use connection::{Connection, Ticket};
 use fetch::{Fetches, Progress};
@@ -44,7 +45,7 @@ use logins::Logins;
 use observations::{ProducerHabits, note_connection, note_errors};
 use pauses::{Awaited, command_in_steps, wait_for_batch_memory};
 use quotas::Quotas;
-use ringlog_api::{Plan, PlanContinuation};
+use ringlog_api::{Plan, PlanContinuation, SchemaAccess};
 use ringlog_base::Origin;
 use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::memory::Allowance;
@@ -103,6 +104,7 @@ impl Requests {
         backpressure: Backpressure,
         mesh: Rc<BufferedMesh>,
         token_verifiers: TokenVerifiers,
+        checker: Arc<dyn PayloadChecker>,
         stages: Arc<RequestHistograms>,
     ) -> Rc<Self> {
         let allowance = Allowance::new(node.pool(PoolKind::Responses), node.shards());
@@ -112,7 +114,7 @@ impl Requests {
             write_room: write_room::WriteRoom::new(backpressure),
             mesh,
             memory,
-            planner: planner::Planner::new(node.clone(), quotas.clone()),
+            planner: planner::Planner::new(node.clone(), quotas.clone(), SchemaAccess::new(checker)),
             extra_requests: Rc::default(),
             calls: Default::default(),
             fetches: Fetches::new(node.clone(), quotas.clone()),
@@ -309,6 +311,7 @@ impl Requests {
             Plan::Txns(calls, then) => drop(self.ask(ticket, calls, then, out)),
             Plan::Verify(calls, then) => self.verify(ticket, calls, then, out),
             Plan::Cluster(commands, then) => self.command(ticket, commands, then),
+            Plan::CatchUp(then) => self.catch_up(ticket, then),
             Plan::AlterMirror(request, then) => {
                 self.ask_mirrors(ticket, |from| ToMirrors::Alter { from, request }, then)
             }
@@ -368,6 +371,15 @@ impl Requests {
         self.tasks.spawn(self.node.world(), async move {
             let outcomes = command_in_steps(&this.node, commands).await;
             this.resume_in_turn(ticket, then, outcomes).await;
+        });
+    }
+
+    /// The connection reads no further request meanwhile, so that a producer's batches keep their order.
+    fn catch_up(self: &Rc<Self>, ticket: Ticket, then: PlanContinuation<bool>) {
+        let this = self.clone();
+        self.tasks.spawn_job(self.node.world(), ticket.connection.clone(), async move {
+            let has_succeeded = this.node.propose_schemas(Default::default()).await.is_ok();
+            this.resume_in_turn(ticket, then, has_succeeded).await;
         });
     }
 

@@ -5,7 +5,9 @@ use super::PRODUCE;
 use super::connection::Ticket;
 use super::quotas::Quotas;
 use super::trace::TracedRequest;
-use ringlog_api::{Context, FetchSessions, ProducerIdBlock, RefusedOperations, RequestHeader, api_name};
+use ringlog_api::{
+    Context, FetchSessions, ProducerIdBlock, RefusedOperations, RequestHeader, SchemaAccess, api_name,
+};
 use ringlog_audit::{Entry, Stream, json};
 use ringlog_base::limits::DECODED_BYTES_MAX;
 use ringlog_base::memory::Allowance;
@@ -26,12 +28,13 @@ pub(super) struct Planner {
     quotas: Rc<Quotas>,
     sessions: RefCell<FetchSessions>,
     producer_ids: RefCell<ProducerIdBlock>,
+    schemas: SchemaAccess,
 }
 
 impl Planner {
-    pub(super) fn new(node: Rc<NodeContext>, quotas: Rc<Quotas>) -> Self {
+    pub(super) fn new(node: Rc<NodeContext>, quotas: Rc<Quotas>, schemas: SchemaAccess) -> Self {
         let sessions = FetchSessions::new(Allowance::new(node.pool(PoolKind::FetchSessions), node.shards()));
-        Planner { node, quotas, sessions: sessions.into(), producer_ids: RefCell::default() }
+        Planner { node, quotas, sessions: sessions.into(), producer_ids: RefCell::default(), schemas }
     }
 
     pub(super) fn sessions(&self) -> &RefCell<FetchSessions> {
@@ -81,6 +84,7 @@ impl Planner {
             random: &random,
             sessions: &self.sessions,
             producer_ids: &self.producer_ids,
+            schemas: &self.schemas,
             subject: ticket.connection.subject(),
             refused: RefCell::default(),
             count_mutations: &count_mutations,

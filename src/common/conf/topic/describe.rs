@@ -1,7 +1,7 @@
 //! Describes topic and broker settings for DescribeConfigs: each with its value, its source and its synonyms
 //! (`docs/internals/kafka-behaviour.md`, row 25).
 
-use super::table::{TOPIC_KEYS, TopicConfigKey};
+use super::table::{SCHEMA_KEYS, TOPIC_KEYS, TopicConfigKey};
 use crate::dynamic::{
     ConfigSynonym, DEFAULT_CONFIG, DEFAULTS_UNDER_OTHER_NAMES, DYNAMIC_KEYS, DefaultUnderOtherName,
     EffectiveConf, MAINTENANCE_DOC, STATIC_BROKER_CONFIG, TOPIC_CONFIG, fixed_settings, runtime_settings,
@@ -64,6 +64,8 @@ pub(super) fn effective_value(
     overrides.get(key.name).cloned().unwrap_or_else(own)
 }
 
+/// The settings of a topic. Those that Apache Kafka lacks are listed only if they are set, because tools copy this list
+/// to other clusters.
 #[must_use]
 pub fn describe(overrides: &SortedMap<String, String>, broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let one = |key: &TopicConfigKey| {
@@ -86,7 +88,11 @@ pub fn describe(overrides: &SortedMap<String, String>, broker: &EffectiveConf<'_
             synonyms,
         }
     };
-    TOPIC_KEYS.iter().map(one).collect()
+    TOPIC_KEYS
+        .iter()
+        .filter(|key| !SCHEMA_KEYS.contains(&key.name) || overrides.contains_key(key.name))
+        .map(one)
+        .collect()
 }
 
 /// All settings of this broker: Ringlog's own, and those that Kafka's tools expect under other names.
@@ -242,7 +248,7 @@ mod tests {
     fn synonyms_name_every_layer_as_kafka_does() {
         let overrides = SortedMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]);
         let all = with(&[("log.roll.ms", "5")], |broker| describe(&overrides, broker));
-        assert_eq!(all.len(), TOPIC_KEYS.len());
+        assert_eq!(all.len(), TOPIC_KEYS.len() - SCHEMA_KEYS.len());
         let policy =
             vec![("cleanup.policy", "compact".to_owned(), 1), ("log.cleanup.policy", "delete".to_owned(), 5)];
         assert_eq!(values_of(&all, "cleanup.policy"), (text("compact"), 1, policy));

@@ -5,7 +5,7 @@ mod table;
 mod tiering;
 
 pub use describe::{ConfigEntry, describe, describe_broker, describe_dynamic_defaults};
-pub use table::{TOPIC_KEYS, TopicConfigKey};
+pub use table::{SCHEMA_KEYS, TOPIC_KEYS, TopicConfigKey};
 pub use tiering::Tiering;
 
 use super::dynamic::EffectiveConf;
@@ -74,8 +74,21 @@ fn default_of(key: &TopicConfigKey) -> &'static str {
     key.broker_key.and_then(super::keys::key).map_or(key.default, |broker| broker.default)
 }
 
+/// What to set instead of one of Confluent's or Redpanda's settings for the validation of records.
+#[must_use]
+pub fn counterpart(name: &str) -> Option<&'static str> {
+    match name.strip_prefix("confluent.").or(name.strip_prefix("redpanda."))? {
+        "key.schema.validation" | "key.schema.id.validation" => Some("key.schema.validation=id"),
+        "value.schema.validation" | "value.schema.id.validation" => Some("value.schema.validation=id"),
+        "key.subject.name.strategy" | "value.subject.name.strategy" | "schema.validation.context.name" => {
+            Some("schema.subject.prefix")
+        }
+        _ => None,
+    }
+}
+
 fn unknown(name: &str) -> String {
-    let hint = nearest(name, TOPIC_KEYS.iter().map(|key| key.name));
+    let hint = counterpart(name).or_else(|| nearest(name, TOPIC_KEYS.iter().map(|key| key.name)));
     let hint = hint.map_or_else(String::new, |near| format!(" (did you mean {near}?)"));
     format!("Unknown topic config name: {name}{hint}")
 }
@@ -191,6 +204,8 @@ mod tests {
     #[test]
     fn unknown_and_invalid_settings_are_refused_in_kafkas_words() {
         assert!(check_value("no.such", "1").unwrap_err().starts_with("Unknown topic config name: no.such"));
+        let foreign = check_value("redpanda.value.schema.id.validation", "true").unwrap_err();
+        assert!(foreign.ends_with("(did you mean value.schema.validation=id?)"), "{foreign}");
         let wrong = check_value("cleanup.policy", "zzz").unwrap_err();
         assert_eq!(
             wrong,

@@ -1,5 +1,5 @@
-//! The table of Apache Kafka 4.4's topic settings: each with the broker setting that supplies its default, and whether
-//! Ringlog supports it.
+//! The table of topic settings, which are Apache Kafka 4.4's and those for schemas: each with the broker setting that
+//! supplies its default, and whether Ringlog supports it.
 
 use crate::ConfigType;
 
@@ -24,6 +24,7 @@ const fn int(min: i64, max: i64) -> ConfigType {
 }
 
 const I32: i64 = i32::MAX as i64;
+const VALIDATION: ConfigType = ConfigType::OneOf(&["off", "count", "id", "payload"]);
 const NO_LAG: Option<&str> = Some("uploads aren't delayed, because they are also the backup");
 
 const fn only_of_topics(
@@ -57,6 +58,10 @@ const fn with_kafka_broker_key(shown: &'static str, key: TopicConfigKey) -> Topi
     TopicConfigKey { kafka_broker_key: Some(shown), ..key }
 }
 
+/// The settings for the validation of keys, of values, and of both.
+pub const SCHEMA_KEYS: [&str; 3] =
+    ["key.schema.validation", "value.schema.validation", "schema.subject.prefix"];
+
 /// All topic settings, sorted by name.
 #[rustfmt::skip]
 pub const TOPIC_KEYS: &[TopicConfigKey] = &[
@@ -72,6 +77,7 @@ pub const TOPIC_KEYS: &[TopicConfigKey] = &[
     with_broker_key("flush.ms", int(0, i64::MAX), "log.flush.interval.ms", "Has no effect: every append is flushed at once."),
     only_of_topics("follower.replication.throttled.replicas", ConfigType::Replicas, "", None, "Replicas that follower.replication.throttled.rate slows down while they catch up. *: all."),
     with_kafka_broker_key("log.index.interval.bytes", only_of_topics("index.interval.bytes", int(0, I32), "4096", None, "Has no effect: the index is kept in memory.")),
+    only_of_topics("key.schema.validation", VALIDATION, "off", None, "As value.schema.validation, for keys and the subject TOPIC-key."),
     only_of_topics("leader.replication.throttled.replicas", ConfigType::Replicas, "", None, "Replicas that leader.replication.throttled.rate slows down while their followers catch up. *: all."),
     with_kafka_broker_key("log.local.retention.bytes", only_of_topics("local.retention.bytes", int(-2, i64::MAX), "-2", None, "Bytes of a tiered partition that stay on the brokers' disks. -2: as retention.bytes.")),
     with_kafka_broker_key("log.local.retention.ms", only_of_topics("local.retention.ms", int(-2, i64::MAX), "-2", None, "Time that records of a tiered topic stay on the brokers' disks, in milliseconds. -2: as retention.ms.")),
@@ -92,11 +98,13 @@ pub const TOPIC_KEYS: &[TopicConfigKey] = &[
     only_of_topics("remote.storage.enable", ConfigType::Bool, "false", None, "Upload the records to the object store that remote.storage.url names."),
     with_broker_key("retention.bytes", int(i64::MIN, i64::MAX), "log.retention.bytes", "Bytes of a partition that are kept. Below 0: no limit."),
     with_broker_key("retention.ms", int(-1, i64::MAX), "log.retention.ms", "Time that records are kept, in milliseconds. -1: for ever."),
+    only_of_topics("schema.subject.prefix", ConfigType::Text, "", None, "Validation accepts all subjects that begin with this, instead of TOPIC-key and TOPIC-value: com.acme. for record names, :.eu:orders- in a context. A subject that ends in -key or -value counts only for that part."),
     with_broker_key("segment.bytes", int(1_048_576, I32), "log.segment.bytes", "Size of a segment file."),
     with_kafka_broker_key("log.index.size.max.bytes", only_of_topics("segment.index.bytes", int(4, I32), "10485760", None, "Has no effect: there are no index files.")),
     only_of_topics("segment.jitter.ms", int(0, i64::MAX), "0", None, "Has no effect: segments are closed without jitter."),
     with_broker_key("segment.ms", int(1, i64::MAX), "log.roll.ms", "Age at which a segment is closed and a new one begun."),
     with_kafka_broker_key("unclean.leader.election.enable", only_of_topics("unclean.leader.election.enable", ConfigType::Bool, "false", Some("an unclean leader would lose acknowledged records"), "Whether a replica that may lack records can become the leader.")),
+    only_of_topics("value.schema.validation", VALIDATION, "off", None, "id: refuse a batch unless each value has the schema ID of a version of the subject TOPIC-value. payload: the value must also fit that schema. count: check like payload, but only count invalid records. Nulls always pass."),
 ];
 
 pub(super) fn topic_key(name: &str) -> Option<&'static TopicConfigKey> {

@@ -3,18 +3,22 @@
 //! The shard itself validates as much as it expects to finish in a few milliseconds, which covers an ordinary request.
 //! A job on a helper thread validates the rest, because a small batch may decompress to a huge size.
 
+use super::schemas::{Demands, Freshness, Objection, RecordCheck, Schemas};
 use super::topic_codec::batch_bytes_max;
 use crate::Context;
 use bytes::Bytes;
 use ringlog_base::job::{Interrupt, Job, JobStep, NEVER};
 use ringlog_base::limits::{BATCH_HEADER_BYTES, RECORD_ERRORS_MAX};
 use ringlog_cluster::Topic;
+use ringlog_payload::PayloadChecker;
+use ringlog_registry::Registry;
 use ringlog_replica::call::{InvalidRecords, PartitionReply};
 use ringlog_wire::batch::{
-    BatchContents, BatchError, BatchMeta, ClientRules, Codec, Compression, find_invalid_records, recompress,
-    validate_client_batch_until, window_bytes,
+    BatchContents, BatchError, BatchMeta, ClientRules, Codec, Compression, ValidBatch, find_invalid_records,
+    recompress, validate_client_batch_until, validate_client_records, window_bytes,
 };
 use ringlog_wire::compress::{DecompressLimits, large_window_bytes};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The limit on the validation work that the shard does itself for one request, measured in uncompressed bytes.
@@ -42,6 +46,7 @@ pub(super) struct CheckedBatch {
     pub(super) bytes: Bytes,
     pub(super) meta: BatchMeta,
     pub(super) contents: BatchContents,
+    pub(super) objection: Option<Box<Objection>>,
 }
 
 pub(super) type CheckResult = Result<CheckedBatch, BatchError>;
@@ -55,6 +60,7 @@ struct BatchCheck {
     conversion: Option<Compression>,
     /// The topic's batch size limit. It is only looked up if the batch is recompressed or validated on a helper thread.
     bytes_max: usize,
+    demands: Option<Arc<Demands>>,
 }
 
 impl BatchCheck {
@@ -72,23 +78,26 @@ impl BatchCheck {
             Some(Compression { codec, .. }) => 4 * per_byte(codec),
             None => 0,
         };
-        self.bytes.len().saturating_mul(per_byte(self.codec) + converting)
+        let walks_payloads = self.demands.as_ref().is_some_and(|it| it.check_payloads());
+        self.bytes
+            .len()
+            .saturating_mul(per_byte(self.codec) + converting + if walks_payloads { 8 } else { 0 })
     }
 
     /// Without `interrupt`, this runs on the shard's thread for long jobs. Only that thread decompresses beyond the
     /// lowest limits, because only there is the memory for a large window reserved.
-    fn run(&self, interrupt: Option<Interrupt<'_>>) -> CheckResult {
+    fn run(&self, interrupt: Option<Interrupt<'_>>, schemas: Option<Schemas<'_>>) -> CheckResult {
         let of_topic = DecompressLimits::of_topic(self.bytes_max);
         let limits = if interrupt.is_some() { DecompressLimits::LOWEST } else { of_topic };
-        let interrupt = interrupt.unwrap_or(NEVER);
         // The partition rejects a batch that is too large. A batch that is far too large isn't even decompressed.
         if self.codec != Codec::None && self.bytes.len() / 2 > self.bytes_max {
             return Err(BatchError::AboveTopicLimit);
         }
-        let valid = match validate_client_batch_until(&self.bytes, &self.rules, limits, interrupt) {
+        let (valid, objection) = match self.validate(limits, interrupt, schemas) {
             Err(BatchError::TooLarge) if limits != of_topic => return Err(BatchError::Interrupted),
             checked => checked?,
         };
+        let interrupt = interrupt.unwrap_or(NEVER);
         let sent = self.bytes.slice(..valid.meta.bytes);
         // As in Apache Kafka, a batch that is too large as it arrived is rejected, however small it would become.
         let (bytes, meta) = match self.conversion.filter(|_| sent.len() <= self.bytes_max) {
@@ -107,8 +116,31 @@ impl BatchCheck {
             }
             None => (sent, valid.meta),
         };
-        Ok(CheckedBatch { bytes, meta, contents: valid.contents })
+        Ok(CheckedBatch { bytes, meta, contents: valid.contents, objection })
     }
+
+    fn validate(
+        &self,
+        limits: DecompressLimits,
+        interrupt: Option<Interrupt<'_>>,
+        schemas: Option<Schemas<'_>>,
+    ) -> Result<(ValidBatch, Option<Box<Objection>>), BatchError> {
+        let (bytes, rules, stop) = (&self.bytes, &self.rules, interrupt.unwrap_or(NEVER));
+        let Some(demands) = &self.demands else {
+            return Ok((validate_client_batch_until(bytes, rules, limits, stop)?, None));
+        };
+        let mut records =
+            RecordCheck::new(demands, schemas.expect("a batch with demands has schemas"), interrupt);
+        let valid = validate_client_records(bytes, rules, limits, stop, |record| records.inspect(&record))?;
+        Ok((valid, records.end()))
+    }
+}
+
+/// `Schemas` for a helper thread.
+struct KeptSchemas {
+    registry: Registry,
+    checker: Arc<dyn PayloadChecker>,
+    freshness: Freshness,
 }
 
 /// The batch validation of one request. It runs as a helper-thread job for the batches that the shard has deferred.
@@ -120,6 +152,12 @@ pub(super) struct BatchChecks {
     grown_bytes: usize,
     /// The largest window of the deferred batches.
     window_bytes: usize,
+    /// What the job checks records against, if a deferred batch needs that.
+    schemas: Option<Box<KeptSchemas>>,
+    /// The next deferred batch has an ID that this broker may not know yet.
+    is_behind: bool,
+    /// The invalid records that the results list.
+    listed: usize,
 }
 
 impl BatchChecks {
@@ -130,6 +168,7 @@ impl BatchChecks {
         context: &Context<'_>,
         topic: &Topic,
         topic_codec: Option<Compression>,
+        demands: Option<Arc<Demands>>,
         bytes: Bytes,
     ) -> Option<CheckResult> {
         let meta = BatchMeta::read(&bytes).filter(|meta| meta.magic == 2);
@@ -137,23 +176,65 @@ impl BatchChecks {
         let conversion = topic_codec.filter(|to| to.codec != codec);
         let bytes_max = if conversion.is_some() { batch_bytes_max(context, topic) } else { usize::MAX };
         let rules = ClientRules { zstd_allowed: context.header.version >= 7 };
-        let check = BatchCheck { bytes, codec, rules, conversion, bytes_max };
+        let schemas = demands.is_some().then(|| Schemas::of(context));
+        let check = BatchCheck { bytes, codec, rules, conversion, bytes_max, demands };
         self.shard_cost = self.shard_cost.saturating_add(check.expected_cost());
         if self.left.is_empty() && self.shard_cost <= SHARD_BYTES_MAX {
-            match check.run(Some(&|| (context.stopwatch)() >= SHARD_TIME_MAX)) {
+            match check.run(Some(&|| (context.stopwatch)() >= SHARD_TIME_MAX), schemas) {
                 Err(BatchError::Interrupted) => {}
-                result => {
+                result if is_behind(&result) => self.is_behind = true,
+                mut result => {
                     self.shard_cost += growth(&check, &result);
+                    self.limit_list(&mut result);
                     return Some(result);
                 }
             }
         }
         let bytes_max = batch_bytes_max(context, topic);
         let payload = check.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default();
-        let window_bytes = large_window_bytes(codec, payload, DecompressLimits::of_topic(bytes_max));
+        let limits = DecompressLimits::of_topic(bytes_max);
+        let mut window_bytes = large_window_bytes(codec, payload, limits);
+        if let Some(schemas) = schemas {
+            self.keep(context, schemas.freshness);
+            // A compressed record is copied out of the window.
+            if codec != Codec::None && limits != DecompressLimits::LOWEST {
+                window_bytes += limits.window_bytes_max;
+            }
+        }
         self.window_bytes = self.window_bytes.max(window_bytes);
         self.left.push(BatchCheck { bytes_max, ..check });
         None
+    }
+
+    fn keep(&mut self, context: &Context<'_>, freshness: Freshness) {
+        let (registry, checker) = (context.cluster.registry().clone(), context.schemas.checker.clone());
+        self.schemas = Some(Box::new(KeptSchemas { registry, checker, freshness }));
+    }
+
+    fn limit_list(&mut self, result: &mut CheckResult) {
+        if let Ok(CheckedBatch { objection: Some(objection), .. }) = result
+            && let Objection::Invalid(faults) = &mut **objection
+        {
+            faults.refused.truncate(LISTED_RECORDS_MAX.saturating_sub(self.listed).max(1));
+            faults.refused.shrink_to_fit();
+            self.listed += faults.refused.len();
+        }
+    }
+
+    /// Whether the broker must catch up with the registry before the job can go on.
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    pub(super) fn end_catching_up(&mut self, context: &Context<'_>, has_succeeded: bool) {
+        self.is_behind = false;
+        self.keep(context, if has_succeeded { Freshness::Current } else { Freshness::CutOff });
+    }
+
+    /// Whether records were invalid although the broker had caught up for them.
+    pub(super) fn has_caught_up_in_vain(&self) -> bool {
+        self.schemas.as_ref().is_some_and(|it| it.freshness == Freshness::Current)
+            && self.results.iter().flatten().any(|batch| batch.objection.is_some())
     }
 
     pub(super) fn needs_job(&self) -> bool {
@@ -164,6 +245,10 @@ impl BatchChecks {
     pub(super) fn into_results(self) -> impl Iterator<Item = CheckResult> {
         self.results.into_iter().chain(std::iter::repeat_with(|| Err(BatchError::Interrupted)))
     }
+}
+
+fn is_behind(result: &CheckResult) -> bool {
+    result.as_ref().is_ok_and(|batch| matches!(batch.objection.as_deref(), Some(Objection::Behind)))
 }
 
 /// The bytes by which a conversion has made a batch larger.
@@ -177,13 +262,31 @@ impl Job for BatchChecks {
         if interrupt.is_some() && check.bytes.len() > SHORT_BYTES_MAX {
             return JobStep::Interrupted;
         }
-        let result = check.run(interrupt);
+        let schemas = self.schemas.as_deref().map(|KeptSchemas { registry, checker, freshness }| Schemas {
+            registry,
+            checker: &**checker,
+            freshness: *freshness,
+        });
+        let mut result = check.run(interrupt, schemas);
         if matches!(result, Err(BatchError::Interrupted)) {
             return JobStep::Interrupted;
         }
+        self.is_behind = is_behind(&result);
+        if self.is_behind {
+            return JobStep::Done;
+        }
+        // A wait for the confined process takes no processor time, so it wouldn't end the job's time slice.
+        let may_have_waited = interrupt.is_none() && check.demands.is_some();
         self.grown_bytes += growth(check, &result);
+        self.limit_list(&mut result);
         self.results.push(result);
-        if self.results.len() < self.left.len() { JobStep::More } else { JobStep::Done }
+        if self.results.len() == self.left.len() {
+            JobStep::Done
+        } else if may_have_waited {
+            JobStep::Interrupted
+        } else {
+            JobStep::More
+        }
     }
 
     fn grown_bytes(&self) -> usize {

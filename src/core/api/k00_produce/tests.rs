@@ -6,7 +6,7 @@ use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordRequirements};
 use ringlog_wire::generated::produce_request::PartitionProduceData;
 
-fn request(acks: i16, batches: &[Bytes]) -> ProduceRequest {
+pub(super) fn request(acks: i16, batches: &[Bytes]) -> ProduceRequest {
     let data = |(index, batch): (i32, &Bytes)| PartitionProduceData {
         index,
         records: Some(Records(vec![batch.clone()])),
@@ -37,7 +37,7 @@ fn ask(fixture: &mut Fixture, request: &ProduceRequest) -> FixtureResponse<Produ
     fixture.ask(0, 9, request)
 }
 
-fn answers(fixture: &mut Fixture, request: &ProduceRequest) -> Vec<PartitionProduceResponse> {
+pub(super) fn answers(fixture: &mut Fixture, request: &ProduceRequest) -> Vec<PartitionProduceResponse> {
     ask(fixture, request).message().responses.remove(0).partition_responses
 }
 
@@ -233,11 +233,11 @@ fn a_check_that_takes_long_leaves_the_shard_and_a_job_without_time_gives_a_retri
     let mut checks = BatchChecks::default();
     fixture.with_context(&header, |context| {
         let (topic, stopwatch) = (context.cluster.topic("t").unwrap(), &|| std::time::Duration::from_secs(1));
-        assert!(checks.check(context, topic, None, batch(Codec::Zstd).build()).is_some());
+        assert!(checks.check(context, topic, None, None, batch(Codec::Zstd).build()).is_some());
         let late = Context { stopwatch, refused: Default::default(), room: context.room.clone(), ..*context };
-        assert!(checks.check(&late, topic, None, batch(Codec::Zstd).build()).is_none());
+        assert!(checks.check(&late, topic, None, None, batch(Codec::Zstd).build()).is_none());
         assert!(
-            checks.check(context, topic, None, batch(Codec::None).build()).is_none(),
+            checks.check(context, topic, None, None, batch(Codec::None).build()).is_none(),
             "the order is kept"
         );
     });

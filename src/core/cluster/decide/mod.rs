@@ -218,7 +218,7 @@ fn configure(
 /// Checks a change of settings against the cluster's state. The values themselves aren't checked.
 ///
 /// # Errors
-/// The change conflicts with a mirror, with tiering, with `metadata.max.entries` or with eligible leader replicas (ELR).
+/// The change conflicts with a mirror, with tiering, with validation, with `metadata.max.entries` or with eligible leader replicas (ELR).
 pub fn check_config_change(
     state: &ClusterState,
     target: &ConfigTarget,
@@ -236,6 +236,7 @@ pub fn check_config_change(
             if now.keys().chain(new.keys()).any(|name| follows(name) && differs(name)) {
                 mirrors::check_not_mirrored(state, id, "its settings")?;
             }
+            schemas::check_settings(state, new)?;
             tier::check_change(state, id, now, new)
         }
         ConfigTarget::Group(_)

@@ -26,6 +26,7 @@ pub(super) fn create(state: &ClusterState, new: NewTopic) -> Decided {
         let why = format!("Topic '{}' collides with existing topic: {other}", new.name);
         return refuse(ErrorCode::InvalidTopicException, why);
     }
+    super::schemas::check_settings(state, &new.configs)?;
     let replicas = if new.assignment.is_empty() {
         choose(state, &[], new.partitions, new.replication_factor)?
     } else {

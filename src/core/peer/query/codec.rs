@@ -339,7 +339,7 @@ structs! {
     ApiUse { api, requests, errors }
     ClientUse { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
     BusyTopic { topic, generation, produced_bytes, produced_records, fetched_bytes }
-    TopicUse { id, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
+    TopicUse { id, topic, produced_bytes, produced_records, fetched_bytes, size_bytes; invalid_records }
     PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes; offsets }
     CommittedOffset { group, topic, partition, offset, rate, reader; members }
     ReadPosition { topic, partition, offset }

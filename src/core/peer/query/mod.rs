@@ -195,6 +195,8 @@ pub struct TopicUse {
     pub fetched_bytes: u64,
     /// The size of the shard's replicas.
     pub size_bytes: u64,
+    /// The records that have failed the topic's validation.
+    pub invalid_records: u64,
 }
 
 /// The offset up to which a group has read a partition.

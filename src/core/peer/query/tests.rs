@@ -231,8 +231,15 @@ fn the_encoding_of_the_use_of_topics_stays_as_it_is() {
     let (id, topic) = (ringlog_base::TopicId([7; 16]), "t".into());
     let query = Query::Topics { after: Some(id) };
     assert_eq!(query_in(request_frame(query.clone())), query);
-    let used =
-        TopicUse { id, topic, produced_bytes: 2, produced_records: 3, fetched_bytes: 4, size_bytes: 5 };
+    let used = TopicUse {
+        id,
+        topic,
+        produced_bytes: 2,
+        produced_records: 3,
+        fetched_bytes: 4,
+        size_bytes: 5,
+        invalid_records: 0,
+    };
     let (answer, counts) = (Answer::Topics(vec![used]), [2, 3, 4, 5].map(u64::to_be_bytes).concat());
     let bytes = [&[0, 1, 0, 32, 2][..], &id.0, &[2, b't'], &counts, &[0, 0]].concat();
     assert_eq!((answer.encode().0.to_vec(), answer.encode().decode()), (bytes, answer));

@@ -37,17 +37,28 @@ pub enum RecordPart {
     Value,
 }
 
+impl RecordPart {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            RecordPart::Key => "key",
+            RecordPart::Value => "value",
+        }
+    }
+}
+
 /// A key or value that seems to have a schema. Other bytes may begin in the same way, so only decoding tells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Framed<'a> {
     pub id: SchemaId,
     /// What follows the ID in a header: for Protobuf, the message indexes. Without a header, these begin the payload.
-    pub(crate) indexes: Cow<'a, [u8]>,
+    pub indexes: Cow<'a, [u8]>,
     pub payload: Cow<'a, [u8]>,
 }
 
 impl<'a> Framed<'a> {
     /// Finds the ID of the schema. As in Confluent's deserializers, the last header with the right name comes first.
+    #[inline]
     pub fn find(
         part: RecordPart,
         bytes: &'a [u8],
@@ -80,6 +91,7 @@ impl<'a> Framed<'a> {
 }
 
 /// IDs begin at 1, so small numbers of eight bytes aren't mistaken for this format.
+#[inline]
 fn numbered(bytes: &[u8]) -> Option<(SchemaId, &[u8])> {
     let (id, rest) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
     let id = i32::from_be_bytes(*id);
