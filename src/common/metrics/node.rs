@@ -20,8 +20,8 @@ table! {
     Gauge disk_size_bytes = "Size of the file system that has the data directory, or the fullest of several.";
     Gauge disk_free_bytes = "Free space of that file system.";
     Counter schema_requests_total = "Requests to the schema registry's listener.";
-    Counter schema_requests_refused_total = "Those that got a status from 400 to 499, such as an unknown subject or an incompatible schema.";
-    Counter schema_requests_failed_total = "Those that got a status from 500 on, mostly for lack of an active controller.";
+    Counter schema_requests_refused_total = "Requests to the schema registry that got a status from 400 to 499, such as an unknown subject or an incompatible schema.";
+    Counter schema_requests_failed_total = "Requests to the schema registry that got a status from 500 on, mostly for lack of an active controller.";
 }
 
 /// The cluster as the active controller sees it.
