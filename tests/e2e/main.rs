@@ -22,6 +22,7 @@ mod pipelines;
 mod profiles;
 mod registry;
 mod retention;
+mod schema_commands;
 mod settings;
 mod storage;
 mod stored;

@@ -29,9 +29,12 @@ pub enum Change {
     AlterQuotas(Entity, Vec<Alteration<f64>>),
     SetPassword { user: String, mechanism: &'static str },
     AddAcl(Acl),
+    SetLevel { subject: String, from: Option<String>, to: String },
+    RegisterSchema { subject: String, version: i32, difference: Vec<String> },
     DeleteTopic(String),
     RemovePassword { user: String, mechanism: &'static str },
     RemoveAcl(Acl),
+    DeleteSubject(String),
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -73,6 +76,17 @@ impl Change {
                 ("set password", format!("user {user}"), (*mechanism).to_owned())
             }
             Change::AddAcl(acl) => ("create", "ACL".to_owned(), acl.text()),
+            Change::SetLevel { subject, from, to } => (
+                "change",
+                format!("subject {subject}"),
+                format!("level: {} -> {to}", from.as_deref().unwrap_or("(default)")),
+            ),
+            Change::RegisterSchema { subject, version, .. } => {
+                ("register", format!("subject {subject}"), format!("version {version}"))
+            }
+            Change::DeleteSubject(name) => {
+                ("delete", format!("subject {name}"), "softly, so that records stay readable".to_owned())
+            }
             Change::DeleteTopic(name) => {
                 ("delete", format!("topic {name}"), "with all its records".to_owned())
             }

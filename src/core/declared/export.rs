@@ -1,8 +1,9 @@
 //! Writes what a cluster has as the text of a file.
 
-use super::{Resources, Settings};
+use super::{Resources, SchemaText, Settings, Subject};
 use ringlog_admin::units::setting_text;
 use ringlog_base::SortedMap;
+use ringlog_registry::SchemaType;
 use std::fmt::Write as _;
 use toml::Value;
 
@@ -58,7 +59,32 @@ pub fn export(resources: &Resources) -> String {
             &quotas.iter().map(|(name, it)| (name.clone(), it.to_string())).collect(),
         );
     }
+    resources.subjects.iter().for_each(|(name, subject)| write_subject(&mut out, name, subject));
     out
+}
+
+fn write_subject(out: &mut String, name: &str, subject: &Subject) {
+    let schema_type = match subject.schema_type {
+        SchemaType::Avro => "avro",
+        SchemaType::Protobuf => "protobuf",
+        SchemaType::Json => "json",
+    };
+    let mut values = vec![("name", name.into())];
+    values.extend(subject.level.as_deref().map(|it| ("level", it.into())));
+    if !subject.references.is_empty() {
+        values
+            .push(("references", Value::try_from(&subject.references).expect("texts and numbers are TOML")));
+    }
+    match &subject.schema {
+        Some(SchemaText::File(path)) => {
+            values.extend([("type", schema_type.into()), ("schema-file", path.as_str().into())])
+        }
+        Some(SchemaText::Inline(text)) => {
+            values.extend([("type", schema_type.into()), ("schema", text.as_str().into())])
+        }
+        None => {}
+    }
+    write_table(out, "subject", values);
 }
 
 fn write_table<'a>(out: &mut String, kind: &str, values: impl IntoIterator<Item = (&'a str, Value)>) {

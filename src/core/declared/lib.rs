@@ -1,20 +1,25 @@
-//! A cluster's topics, groups' settings, users, ACLs and quotas as a TOML file (`docs/guide/apply.md`). This package
-//! does no I/O: `ringlog plan`, `apply` and `export` read the cluster, and make the changes.
+//! A cluster's topics, groups' settings, users, ACLs, quotas and subjects as a TOML file (`docs/guide/apply.md`). This
+//! package does no I/O: `ringlog plan`, `apply` and `export` read the cluster, and make the changes.
 //!
 //! | file | duty |
 //! |---|---|
 //! | `parse`, `export` | from the file's text to `Resources`, and back |
 //! | `difference` | the changes that make a cluster equal to the file |
+//! | `subjects` | schemas, their order, and which of them are surplus |
 
 mod difference;
 mod export;
 mod parse;
+mod subjects;
 #[cfg(test)]
 mod tests;
 
 pub use difference::{Alteration, Change, Plan, plan};
 pub use export::export;
 pub use parse::parse;
+pub use subjects::{
+    Reference, SchemaText, Subject, dependency_order, level, schema_type, surplus_subjects, type_of_file,
+};
 
 use ringlog_admin::acls::Acl;
 use ringlog_admin::quotas::{Entity, Quotas};
@@ -32,6 +37,8 @@ pub struct Resources {
     pub users: SortedMap<String, SortedSet<&'static str>>,
     pub acls: SortedSet<Acl>,
     pub quotas: SortedMap<Entity, Quotas>,
+    /// Only for an export.
+    pub subjects: SortedMap<String, Subject>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,6 +75,8 @@ pub struct Declaration {
     pub users: SortedMap<String, Lined<(SortedSet<&'static str>, Password)>>,
     pub acls: Vec<Lined<Acl>>,
     pub quotas: Vec<Lined<(Entity, Quotas)>>,
+    /// `None` if the file doesn't speak of subjects. Then no registry is needed, and no subject is deleted.
+    pub subjects: Option<SortedMap<String, Lined<Subject>>>,
 }
 
 /// Why a file can't be applied.

@@ -1,11 +1,13 @@
 //! Reads the text of a file.
 
-use super::{Declaration, Lined, Mistake, Password, Settings, Topic};
+use super::{Declaration, Lined, Mistake, Password, Reference, SchemaText, Settings, Subject, Topic};
+use super::{level, schema_type, type_of_file};
 use ringlog_admin::acls::{Acl, Pattern, code_of};
 use ringlog_admin::quotas::{ENTITY_TYPES, Entity, Quotas, parse_value};
 use ringlog_admin::units::plain_value;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_base::{Order, SortedMap, SortedSet};
+use ringlog_registry::{SchemaType, qualify};
 use ringlog_security::acl::{AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType};
 use ringlog_security::sasl::ScramMechanism;
 use serde::Deserialize;
@@ -20,6 +22,7 @@ struct File {
     user: Vec<Spanned<UserTable>>,
     acl: Vec<Spanned<AclTable>>,
     quota: Vec<Spanned<QuotaTable>>,
+    subject: Option<Vec<Spanned<SubjectTable>>>,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +73,19 @@ struct QuotaTable {
     #[serde(default)]
     default_for: Vec<String>,
     limits: Table,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct SubjectTable {
+    name: String,
+    schema: Option<String>,
+    schema_file: Option<String>,
+    #[serde(rename = "type")]
+    schema_type: Option<String>,
+    #[serde(default)]
+    references: Vec<Reference>,
+    level: Option<String>,
 }
 
 /// Collects the mistakes of a file, with their lines.
@@ -126,6 +142,7 @@ pub fn parse(text: &str) -> Result<Declaration, Vec<Mistake>> {
     let (topics, users) = (reader.each(file.topic, topic), reader.each(file.user, user));
     let groups = reader.each(file.group, group);
     let acls = reader.each(file.acl, acls).into_iter();
+    let subjects = file.subject.map(|tables| reader.each(tables, subject));
     let declaration = Declaration {
         unmanaged_topics: file.unmanaged_topics,
         topics: reader.by_name("topic", topics),
@@ -135,6 +152,7 @@ pub fn parse(text: &str) -> Result<Declaration, Vec<Mistake>> {
             .flat_map(|Lined { line, value }| value.into_iter().map(move |value| Lined { line, value }))
             .collect(),
         quotas: reader.each(file.quota, quota),
+        subjects: subjects.map(|all| reader.by_name("subject", all)),
     };
     if let Some(prefix) = declaration.unmanaged_topics.iter().find(|it| it.contains('*')) {
         let line = reader.line(text.find("unmanaged-topics").unwrap_or(0));
@@ -257,4 +275,25 @@ fn quota(table: QuotaTable) -> Result<(Entity, Quotas), String> {
     }
     let limit = |(name, text): (String, String)| parse_value(&name, &text).map(|value| (name, value));
     Ok((entity, settings(table.limits)?.into_iter().map(limit).collect::<Result<_, _>>()?))
+}
+
+fn subject(table: SubjectTable) -> Result<(String, Subject), String> {
+    let SubjectTable { name, references, .. } = table;
+    let name = qualify(".", &name).to_string();
+    if name.is_empty() || name.trim() != name {
+        return Err("a subject needs a name without spaces around it".to_owned());
+    }
+    let named_type = table.schema_type.as_deref().map(schema_type).transpose()?;
+    let (schema, usual_type) = match (table.schema, table.schema_file) {
+        (Some(text), None) => (Some(SchemaText::Inline(text.replace("\r\n", "\n"))), Some(SchemaType::Avro)),
+        (None, Some(path)) => (Some(SchemaText::File(path.clone())), type_of_file(&path)),
+        (None, None) if named_type.is_none() && references.is_empty() => (None, Some(SchemaType::Avro)),
+        _ => return Err(format!("subject {name} needs either schema or schema-file")),
+    };
+    let schema_type =
+        named_type.or(usual_type).ok_or("the extension isn't .avsc, .proto or .json, so type is needed")?;
+    Ok((
+        name,
+        Subject { schema, schema_type, references, level: table.level.as_deref().map(level).transpose()? },
+    ))
 }

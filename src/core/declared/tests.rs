@@ -37,6 +37,18 @@ resource = "cluster"
 user = "alice"
 default-for = ["client-id"]
 limits = { producer_byte_rate = "1MB", request_percentage = 12.5 }
+
+[[subject]]
+name = "orders-value"
+schema-file = "Order.PROTO"
+references = [{ name = "item.proto", subject = "item" }, { name = "b", subject = "b", version = 2 }]
+level = "full-transitive"
+
+[[subject]]
+name = "orders-key"
+schema = """
+"string"
+"""
 "#;
 
 /// The cluster that has what a file declares.
@@ -48,6 +60,7 @@ fn cluster_of(text: &str) -> Resources {
         users: file.users.into_iter().map(|(name, it)| (name, it.value.0)).collect(),
         acls: file.acls.into_iter().map(|it| it.value).collect(),
         quotas: file.quotas.into_iter().map(|it| it.value).collect(),
+        subjects: file.subjects.into_iter().flatten().map(|(name, it)| (name, it.value)).collect(),
     }
 }
 
@@ -127,6 +140,10 @@ fn a_mistake_has_its_line_and_its_cause() {
             34,
             "no quota is called producer_rate; there are producer_byte_rate",
         ),
+        ("Order.PROTO", "Order.txt", 39, "type is needed"),
+        ("full-transitive", "most", 39, "the levels are"),
+        ("level =", "schema = ''\nlevel =", 39, "either schema or schema-file"),
+        ("orders-key", ":.:orders-value", 45, "already on line 39"),
     ] {
         let mistakes = parse(&FILE.replace(right, wrong))
             .and_then(|file| plan(&file, &cluster_of(FILE), false))
@@ -136,4 +153,14 @@ fn a_mistake_has_its_line_and_its_cause() {
             "{wrong}: {mistakes:?}"
         );
     }
+}
+
+#[test]
+fn subjects_stay_if_something_needs_them_and_go_before_what_they_need() {
+    let has =
+        [("item", "unit"), ("unit", "unit"), ("app-x", "b"), ("c", ""), ("d", "c"), ("a", "d"), ("b", "")];
+    let has = has.map(|(name, needs)| (name.to_owned(), vec![needs.to_owned()])).into();
+    assert_eq!(surplus_subjects(&parse(FILE).unwrap(), &has), ["a", "d", "c"]);
+    assert_eq!(surplus_subjects(&parse("subject = []").unwrap(), &has).len(), 7);
+    assert!(surplus_subjects(&parse("topic = []").unwrap(), &has).is_empty());
 }

@@ -77,6 +77,8 @@ impl FromStr for Template {
 #[derive(Debug)]
 pub struct Decoding {
     pub schema_id: serde_json::Value,
+    /// The indexes of a Protobuf message, unless it is the first of its schema.
+    pub message: Option<serde_json::Value>,
     /// `None` if the bytes can't be decoded.
     pub json: Option<String>,
     pub note: Option<String>,
@@ -295,9 +297,14 @@ mod tests {
     #[test]
     fn decoded_parts_are_json_and_the_others_keep_their_bytes() {
         let batch = BatchBuilder::new(Codec::None, 0).record(0, Some(b"\0\0\0\0\x09"), Some(b"raw")).build();
-        let key = Some(Decoding { schema_id: 9.into(), json: None, note: Some("Unknown.".into()) });
-        let value =
-            Some(Decoding { schema_id: 7.into(), json: Some(r#"{"z":1.10,"a":2}"#.into()), note: None });
+        let key =
+            Some(Decoding { schema_id: 9.into(), message: None, json: None, note: Some("Unknown.".into()) });
+        let value = Some(Decoding {
+            schema_id: 7.into(),
+            message: None,
+            json: Some(r#"{"z":1.10,"a":2}"#.into()),
+            note: None,
+        });
         let decodings = Decodings { key, value };
         let written = |json: bool| {
             String::from_utf8(written(&format((!json).then_some("%k %s %S")), &batch, &decodings)).unwrap()

@@ -56,9 +56,12 @@ pub(crate) fn put_record(
 
 /// Writes a key or a value. Decoded JSON is inserted as text, so that it keeps its order and all its digits.
 fn put_part(out: &mut Vec<u8>, name: &str, bytes: Option<&[u8]>, decoding: Option<&Decoding>) {
-    if let Some(Decoding { json: Some(json), schema_id, .. }) = decoding {
+    if let Some(Decoding { json: Some(json), schema_id, message, .. }) = decoding {
         out.extend_from_slice(printable_json(json).as_bytes());
         out.extend_from_slice(format!(r#","{name}_schema_id":{schema_id}"#).as_bytes());
+        if let Some(message) = message {
+            out.extend_from_slice(format!(r#","{name}_message":{message}"#).as_bytes());
+        }
     } else {
         put_bytes(out, bytes);
     }

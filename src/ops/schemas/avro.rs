@@ -2,7 +2,6 @@
 //! logical types are texts such as `"19.99"` and `"2026-01-31"`.
 
 use crate::child::{Failure, JsonText};
-use crate::process::DECODER_BYTES_MAX;
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::schema::{NamesRef, ResolvedSchema};
 use apache_avro::types::Value;
@@ -10,6 +9,7 @@ use apache_avro::{AvroResult, BigDecimal, Schema, validator};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::prost_types::Timestamp;
+use ringlog_base::limits::PARSER_BYTES_MAX;
 use ringlog_base::{SortedMap, SortedSet};
 use serde::ser::{Error as _, SerializeMap};
 use serde::{Serialize, Serializer};
@@ -19,13 +19,19 @@ use serde_json::{Value as Json, json};
 const DEPTH_MAX: usize = 128;
 
 /// A decimal with a larger scale is written with an exponent.
-const PLAIN_SCALE_MAX: u64 = 100;
+pub(crate) const PLAIN_SCALE_MAX: u64 = 100;
 
-const DAY_SECONDS: i64 = 86_400;
+pub(crate) const DAY_SECONDS: i64 = 86_400;
+pub(crate) const MILLIS: i64 = 1000;
+pub(crate) const MICROS: i64 = 1_000_000;
+pub(crate) const NANOS: i64 = 1_000_000_000;
+
+/// A field keeps its default under this key, where the library doesn't check it.
+pub(crate) const DEFAULT_KEY: &str = "ringlog.default";
 
 pub(crate) struct AvroSchema {
-    root: &'static Schema,
-    resolved: ResolvedSchema<'static>,
+    pub(crate) root: &'static Schema,
+    pub(crate) resolved: ResolvedSchema<'static>,
     reader: GenericDatumReader<'static>,
 }
 
@@ -33,7 +39,7 @@ impl AvroSchema {
     /// The files become the fields of one record, so that each can use all names of the earlier ones. The library's own
     /// way parses them in a random order, and may not find a type that is defined inside of another.
     pub(crate) fn new(files: &[(String, String)]) -> Result<Self, Failure> {
-        apache_avro::util::max_allocation_bytes(DECODER_BYTES_MAX / 2);
+        apache_avro::util::max_allocation_bytes(PARSER_BYTES_MAX / 2);
         apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
         AnyName::allow();
         let (mut fields, mut defined) = (Vec::new(), SortedSet::new());
@@ -133,7 +139,9 @@ fn simplify(schema: &mut Json, namespace: &str, defined: &mut SortedSet<String>)
     object.retain(|key, _| !["default", "aliases", "doc"].contains(&key.as_str()));
     for field in object.get_mut("fields").and_then(Json::as_array_mut).into_iter().flatten() {
         let Some(field) = field.as_object_mut() else { continue };
+        let default = field.remove("default");
         field.retain(|key, _| key == "name" || key == "type");
+        field.extend(default.map(|it| (DEFAULT_KEY.to_owned(), it)));
         field.get_mut("type").into_iter().for_each(|it| simplify(it, &namespace, defined));
     }
     for key in ["type", "items", "values"] {
@@ -186,9 +194,6 @@ impl Serialize for Typed<'_> {
 }
 
 fn scalar(value: &Value) -> Option<Json> {
-    const MILLIS: i64 = 1000;
-    const MICROS: i64 = 1_000_000;
-    const NANOS: i64 = 1_000_000_000;
     Some(match value {
         Value::Null => Json::Null,
         Value::Boolean(truth) => (*truth).into(),

@@ -1,6 +1,7 @@
 //! The child process that parses schemas and records. It may crash or hang on bad input: `process` then replaces it.
 
 use crate::JSON_BYTES_MAX;
+use crate::encoder::MessageType;
 use crate::process::{receive, send};
 use crate::task::{Reply, Task};
 #[cfg(feature = "schemas")]
@@ -53,6 +54,9 @@ fn perform(task: Task, schema: Option<&Known>, payload: &[u8]) -> Result<Reply, 
         },
         Task::CheckJson => json_reply(&schema()?.check_json(payload)?),
         Task::PrepareDecoding => schema()?.parsed().map(|_| Reply::default()),
+        Task::Encode { message, with_indexes } => {
+            Ok(Reply { bytes: schema()?.encode(message, payload, with_indexes)?, note: None })
+        }
         Task::Decode { indexes } => {
             let mut json = JsonText::default();
             let note = schema()?.parsed()?.decode(&indexes, payload, &mut json);
@@ -98,6 +102,35 @@ impl Known {
             .to_owned())
     }
 
+    #[cfg(feature = "schemas")]
+    fn encode(
+        &self,
+        message: Option<MessageType>,
+        json: &[u8],
+        with_indexes: bool,
+    ) -> Result<Vec<u8>, String> {
+        let encoded = match self.parsed()? {
+            Parsed::Protobuf(schema) => schema.encode(message, json, with_indexes),
+            _ if message.is_some() => return Err("only a Protobuf schema has messages".to_owned()),
+            Parsed::Avro(schema) => schema.encode(json),
+            Parsed::Json => {
+                let mut payloads = Vec::new();
+                send(&mut payloads, &[json]).expect("a vector takes all bytes");
+                self.check_json(&payloads)?.pop().map_or_else(|| Ok(json.to_vec()), |(_, misfit)| Err(misfit))
+            }
+        };
+        encoded.map_err(
+            |Misfit { field, cause }| {
+                if field.is_empty() { cause } else { format!("field {field}: {cause}") }
+            },
+        )
+    }
+
+    #[cfg(not(feature = "schemas"))]
+    fn encode(&self, _: Option<MessageType>, _: &[u8], _: bool) -> Result<Vec<u8>, String> {
+        Err("this build can't encode records; build it with `--features schemas`".to_owned())
+    }
+
     fn parsed(&self) -> Result<&Parsed, String> {
         let parse = || Parsed::new(&self.source).map_err(|why| format!("The schema can't be used: {why}"));
         self.parsed.get_or_init(parse).as_ref().map_err(String::clone)
@@ -106,7 +139,7 @@ impl Known {
 
 /// A JSON text that refuses to grow beyond `JSON_BYTES_MAX`.
 #[derive(Default)]
-pub(crate) struct JsonText(Vec<u8>);
+pub(crate) struct JsonText(pub(crate) Vec<u8>);
 
 impl Write for JsonText {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

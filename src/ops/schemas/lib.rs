@@ -8,12 +8,16 @@
 //! | file | content |
 //! |---|---|
 //! | `registry` | which requests go to the registry, and the cache of its responses |
-//! | `http` | makes these requests |
+//! | `client` | the requests of the commands that manage a registry |
+//! | `http` | makes the requests of both |
+//! | `text` | a schema as people read it, and the difference between two |
+//! | `encoder` | turns JSON into keys and values |
 //! | `own` | schemas from the cluster's own registry |
 //! | `task` | what the child process can be asked |
 //! | `process` | starts the child process, and asks it |
 //! | `child` | the child process |
 //! | `avro`, `protobuf` | decode a payload, in the child process |
+//! | `avro_input`, `protobuf_input` | encode one, in the child process |
 //! | `checker` | serves topics that demand valid records |
 //! | `json` | checks JSON payloads, in the child process |
 #![expect(
@@ -23,28 +27,42 @@
 
 #[cfg(feature = "schemas")]
 mod avro;
+#[cfg(feature = "schemas")]
+mod avro_input;
 mod checker;
 mod child;
+mod client;
+mod encoder;
 mod http;
+#[cfg(test)]
+#[cfg(feature = "schemas")]
+mod input_tests;
 #[cfg(feature = "schemas")]
 mod json;
 mod own;
 mod process;
 #[cfg(feature = "schemas")]
 mod protobuf;
+#[cfg(feature = "schemas")]
+mod protobuf_input;
 mod registry;
 mod task;
 #[cfg(test)]
 mod tests;
+mod text;
 
 pub use checker::ConfinedChecker;
 pub use child::run_decoder;
+pub use client::{Api, Refusal, RegistryClient, in_path};
+pub use encoder::{Encoding, MessageType, RecordEncoder};
+pub use http::{BrokerLogin, RegistryAccess};
 pub use process::{DECODER_ARGUMENT, Parser, SharedParser};
 pub use ringlog_payload::{Framed, RecordPart, SchemaId};
 pub use ringlog_registry::SchemaType;
 pub use task::{Job, PackedSource, Reply, Task};
+pub use text::{described, difference, readable};
 
-use http::HttpServers;
+use http::{DECODING_LIMITS, HttpServers};
 use own::OwnSchemas;
 use registry::{Registry, Servers};
 use ringlog_base::SortedMap;
@@ -124,16 +142,16 @@ impl ParserAccess {
 }
 
 impl Origin {
-    fn servers(settings: SchemaRegistrySettings) -> Self {
-        Origin::Servers(Registry::default(), Box::new(HttpServers::new(settings)))
+    fn servers(access: impl Into<RegistryAccess>) -> Self {
+        Origin::Servers(Registry::default(), Box::new(HttpServers::new(access.into(), DECODING_LIMITS)))
     }
 }
 
 impl SchemaRegistry {
     /// Makes no request yet.
     #[must_use]
-    pub fn new(settings: SchemaRegistrySettings) -> Self {
-        SchemaRegistry { origin: Origin::servers(settings), parser: ParserAccess::Own(Parser::default()) }
+    pub fn new(access: RegistryAccess) -> Self {
+        SchemaRegistry { origin: Origin::servers(access), parser: ParserAccess::Own(Parser::default()) }
     }
 
     /// The registry of a broker's console: the one that the settings name, or else the cluster's own.

@@ -1,8 +1,8 @@
 //! Protobuf as its standard JSON, but with the field names of the schema, and with the fields that have their default.
 
 use crate::child::{Failure, JsonText};
+use crate::encoder::read_indexes;
 use prost_reflect::prost::Message as _;
-use prost_reflect::prost::encoding::decode_varint;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage as _, SerializeOptions,
     Value,
@@ -12,14 +12,14 @@ use ringlog_languages::{Language as _, Protobuf, Source};
 use ringlog_registry::SchemaType;
 
 /// Stands in for the content of an `Any` whose type the schema doesn't have, which would otherwise fail the record.
-const UNKNOWN_TYPE: &str = "ringlog.UnknownType";
+pub(crate) const UNKNOWN_TYPE: &str = "ringlog.UnknownType";
 const UNKNOWN_TYPE_FILE: &str =
     "syntax = 'proto3'; package ringlog; message UnknownType { string type_url = 1; bytes value = 2; }";
 
 /// Limits the recursion of `prepare`.
 const DEPTH_MAX: usize = 100;
 
-pub(crate) struct ProtobufSchema(FileDescriptor);
+pub(crate) struct ProtobufSchema(pub(crate) FileDescriptor);
 
 impl ProtobufSchema {
     pub(crate) fn new(files: &[(String, String)]) -> Result<Self, Failure> {
@@ -42,7 +42,9 @@ impl ProtobufSchema {
         mut payload: &'a [u8],
         json: &mut JsonText,
     ) -> Result<Option<String>, Failure> {
-        let descriptor = self.message_type(if indexes.is_empty() { &mut payload } else { &mut indexes })?;
+        let indexes = read_indexes(if indexes.is_empty() { &mut payload } else { &mut indexes });
+        let descriptor =
+            indexes.and_then(|it| self.message_type(&it)).ok_or("they name no message type of it")?;
         let mut message = DynamicMessage::decode(descriptor, payload)?;
         // Many byte strings are valid Protobuf, so this is the best sign that the bytes are something else.
         if message.unknown_fields().next().is_some() && message.fields().next().is_none() {
@@ -57,21 +59,9 @@ impl ProtobufSchema {
             .then(|| format!("The schema lacks fields, which aren't shown: {}", unknown.join(", "))))
     }
 
-    /// Reads the message indexes: their number, and then the position of the type in the file and in each enclosing
-    /// type. No indexes mean the first type of the file.
-    fn message_type(&self, bytes: &mut &[u8]) -> Result<MessageDescriptor, Failure> {
-        let wrong = "they name no message type of it";
-        // The numbers are zigzag encoded, so an odd one is negative.
-        let mut next =
-            || decode_varint(bytes).ok().filter(|it| it % 2 == 0).and_then(|it| usize::try_from(it / 2).ok());
-        let count = next().ok_or(wrong)?;
-        let first = if count == 0 { 0 } else { next().ok_or(wrong)? };
-        let mut found = self.0.messages().nth(first).ok_or(wrong)?;
-        for _ in 1..count {
-            let index = next().ok_or(wrong)?;
-            found = nested_type(&found, index).ok_or(wrong)?;
-        }
-        Ok(found)
+    pub(crate) fn message_type(&self, indexes: &[usize]) -> Option<MessageDescriptor> {
+        let (first, nested) = indexes.split_first()?;
+        nested.iter().try_fold(self.0.messages().nth(*first)?, |outer, index| nested_type(&outer, *index))
     }
 }
 
@@ -107,15 +97,14 @@ fn prepare(
         message.clear();
         return Ok(message.transcode_from(&any)?);
     }
-    for (_, value) in message.fields_mut() {
-        let values: Vec<&mut Value> = match value {
-            Value::List(values) => values.iter_mut().filter(|it| it.as_message().is_some()).collect(),
-            Value::Map(values) => values.values_mut().collect(),
-            value => vec![value],
-        };
-        for nested in values.into_iter().filter_map(Value::as_message_mut) {
-            prepare(nested, depth + 1, unknown)?;
-        }
-    }
-    Ok(())
+    nested_messages(message).try_for_each(|nested| prepare(nested, depth + 1, unknown))
+}
+
+pub(crate) fn nested_messages(message: &mut DynamicMessage) -> impl Iterator<Item = &mut DynamicMessage> {
+    let values = message.fields_mut().flat_map(|(_, value)| match value {
+        Value::List(values) => values.iter_mut().filter(|it| it.as_message().is_some()).collect(),
+        Value::Map(values) => values.values_mut().collect(),
+        value => vec![value],
+    });
+    values.filter_map(Value::as_message_mut)
 }

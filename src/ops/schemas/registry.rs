@@ -2,10 +2,10 @@
 //! are cached, requests for unknown schemas are rationed, and a registry that fails is left alone for a while.
 
 use crate::SchemaId;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use crate::client::in_path;
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_languages::Source;
-use ringlog_registry::SchemaType;
+use ringlog_registry::{SchemaType, context_of, qualify};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,9 +31,6 @@ const MISS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) const TOO_LATE: &str = "There was no time left to decode this. Read fewer messages at once.";
 
-/// The characters to escape in a segment of a path (RFC 3986, section 2.3).
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-
 /// The servers of a registry, and the clock by which they are judged.
 pub(crate) trait Servers: Send {
     fn now(&self) -> Instant;
@@ -52,6 +49,7 @@ pub(crate) trait Servers: Send {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Document {
+    id: Option<i32>,
     schema: String,
     schema_type: Option<SchemaType>,
     references: Option<Vec<Reference>>,
@@ -94,7 +92,7 @@ struct Search<'a> {
     bytes: usize,
 }
 
-fn path_of(id: SchemaId) -> String {
+pub(crate) fn path_of(id: SchemaId) -> String {
     match id {
         SchemaId::Number(_) => format!("/schemas/ids/{id}"),
         SchemaId::Guid(_) => format!("/schemas/guids/{id}"),
@@ -117,9 +115,26 @@ impl Registry {
         let schema_type = document.schema_type.unwrap_or_default();
         // The payload of a JSON Schema is readable without the schema.
         if schema_type != SchemaType::Json {
-            self.collect("", &document, &mut search)?;
+            self.collect("", ".", &document, &mut search)?;
         }
         Ok(Source { schema_type, files: search.files })
+    }
+
+    /// The schema at a path of this context, also with the references of a JSON schema, and its ID if the response has it.
+    pub(crate) fn with_references(
+        &mut self,
+        path: &str,
+        context: &str,
+        servers: &mut dyn Servers,
+    ) -> Result<(Option<i32>, Source), String> {
+        let mut search =
+            Search { servers, deadline: None, names: SortedSet::new(), files: Vec::new(), bytes: 0 };
+        let document = self.document(path, &mut search)?;
+        self.collect("", context, &document, &mut search)?;
+        Ok((
+            document.id,
+            Source { schema_type: document.schema_type.unwrap_or_default(), files: search.files },
+        ))
     }
 
     /// Remembers that a schema can't be used.
@@ -128,7 +143,13 @@ impl Registry {
     }
 
     /// Adds a document to the files, after its references. `REFERENCES_MAX` limits the recursion.
-    fn collect(&mut self, name: &str, document: &Document, search: &mut Search<'_>) -> Result<(), String> {
+    fn collect(
+        &mut self,
+        name: &str,
+        context: &str,
+        document: &Document,
+        search: &mut Search<'_>,
+    ) -> Result<(), String> {
         search.bytes += name.len() + document.schema.len();
         if search.bytes > SCHEMA_BYTES_MAX || search.names.len() > REFERENCES_MAX {
             let mib = SCHEMA_BYTES_MAX >> 20;
@@ -138,17 +159,15 @@ impl Registry {
         }
         for Reference { name, subject, version } in document.references.iter().flatten() {
             if search.names.insert(name.clone()) {
-                let subject = utf8_percent_encode(subject, RESERVED).to_string();
-                // Servers and proxies would take these subjects for steps in the path.
-                if subject.len() > 1024 || ["", ".", ".."].contains(&subject.as_str()) {
-                    return Err("The schema refers to an invalid subject.".to_owned());
-                }
+                let qualified = qualify(context, subject);
+                let subject = in_path(&qualified).ok().filter(|it| it.len() <= 1024);
+                let subject = subject.ok_or("The schema refers to an invalid subject.")?;
                 // Records outlive the versions with which they were written.
                 let path = format!("/subjects/{subject}/versions/{version}?deleted=true");
                 let found = self.document(&path, search);
                 let found =
                     found.map_err(|note| format!("Version {version} of {subject} is needed. {note}"))?;
-                self.collect(name, &found, search)?;
+                self.collect(name, context_of(&qualified), &found, search)?;
             }
         }
         search.files.push((name.to_owned(), document.schema.clone()));

@@ -1,5 +1,6 @@
 //! What the child process can be asked.
 
+use crate::encoder::MessageType;
 use ringlog_languages::{Question, Source};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -13,6 +14,8 @@ pub enum Task {
     PrepareDecoding,
     /// Turns the payload into JSON. `indexes` are Protobuf's message indexes, if a header has them.
     Decode { indexes: Vec<u8> },
+    /// Turns JSON into a payload. For Protobuf, the message indexes may precede it.
+    Encode { message: Option<MessageType>, with_indexes: bool },
     /// The reply's bytes are the JSON of the schema's `Shape`.
     Shape,
     /// The payload has JSON texts, each after its length. The reply lists the position and `Misfit` of those that don't fit.

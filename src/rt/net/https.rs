@@ -16,6 +16,7 @@ pub struct FetchLimits {
 
 /// A client for one server, which keeps its connection between requests. Redirects aren't followed, because they could
 /// lead anywhere. The variables for proxies mean what they mean to curl.
+#[derive(Clone)]
 pub struct HttpClient {
     client: reqwest::blocking::Client,
     limits: FetchLimits,
@@ -28,8 +29,20 @@ impl HttpClient {
     /// # Errors
     /// The URL or the trust store is invalid.
     pub fn new(url: &str, trust_store: Option<&KeyStore>, limits: FetchLimits) -> Result<Self, String> {
+        Self::build(url, http_tls(true, trust_store)?, limits)
+    }
+
+    /// Like `new`, with the authorities and the certificate of a Kafka client.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn with_tls(url: &str, tls: &TlsClientConfig, limits: FetchLimits) -> Result<Self, String> {
+        Self::build(url, (*tls.client_config()).clone(), limits)
+    }
+
+    fn build(url: &str, tls: rustls::ClientConfig, limits: FetchLimits) -> Result<Self, String> {
         let client = reqwest::blocking::Client::builder()
-            .tls_backend_preconfigured(http_tls(true, trust_store)?)
+            .tls_backend_preconfigured(tls)
             .redirect(reqwest::redirect::Policy::none())
             .build();
         Ok(HttpClient { client: client.map_err(|error| format!("{url}: {}", causes(&error)))?, limits })
@@ -40,9 +53,19 @@ impl HttpClient {
     ///
     /// # Errors
     /// A message that says why no complete response has arrived.
-    pub fn get(&self, url: &str, authorization: Option<&str>) -> Result<(u16, Option<Vec<u8>>), String> {
+    pub fn send(
+        &self,
+        method: &str,
+        url: &str,
+        authorization: Option<&str>,
+        json: Option<&str>,
+    ) -> Result<(u16, Option<Vec<u8>>), String> {
         let FetchLimits { bytes_max, time_max } = self.limits;
-        let (mut request, mut body) = (self.client.get(url).timeout(time_max), Vec::new());
+        let method = method.parse().map_err(|error| causes(&error))?;
+        let (mut request, mut body) = (self.client.request(method, url).timeout(time_max), Vec::new());
+        if let Some(json) = json {
+            request = request.header("content-type", "application/json").body(json.to_owned());
+        }
         if let Some(value) = authorization {
             request = request.header("authorization", value);
         }
@@ -80,7 +103,8 @@ pub fn get_https(url: &str, trust_store: Option<&KeyStore>, limits: FetchLimits)
     if !url.starts_with("https://") {
         return Err(format!("{url}: must begin with https://"));
     }
-    match HttpClient::new(url, trust_store, limits)?.get(url, None).map_err(|why| format!("{url}: {why}"))? {
+    let response = HttpClient::new(url, trust_store, limits)?.send("GET", url, None, None);
+    match response.map_err(|why| format!("{url}: {why}"))? {
         (200, Some(body)) => Ok(body),
         (200, None) => Err(format!("{url}: the response exceeds the limit of {} bytes", limits.bytes_max)),
         (status, _) => Err(format!("{url}: the server responds with status {status}")),

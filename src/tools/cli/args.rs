@@ -50,6 +50,10 @@ pub enum Command {
     /// later lines may have reached other partitions. In both cases the table shows what was written.
     ///
     /// --input json reads what `consume --json` prints, with keys, headers, null values, binary bytes and timestamps.
+    /// With a schema registry, it encodes what has a value_schema_id or key_schema_id again.
+    ///
+    /// With --value-schema, each value is JSON as `consume` prints it. Avro fields with a default may be left out, and
+    /// a union's value may name its type, as in {"shop.Refund": {...}}; otherwise the first type that fits is taken.
     Produce(Produce),
     /// Print the records of topics.
     ///
@@ -61,7 +65,8 @@ pub enum Command {
     /// headers. A key or value that isn't UTF-8 is an object such as {"base64":"/w=="}.
     ///
     /// With a schema registry, value has the decoded JSON and value_schema_id its schema, or value_note says why
-    /// decoding has failed. Keys have the same fields. A record that can't be decoded is printed unchanged, with the
+    /// decoding has failed. value_message has the indexes of a Protobuf message other than the first. Keys have the
+    /// same fields. A record that can't be decoded is printed unchanged, with the
     /// reason on standard error, and doesn't change the exit status. In a properties file, the login may have
     /// Confluent's name basic.auth.user.info. The configured login and trust store aren't used if --schema-registry
     /// names another URL.
@@ -192,15 +197,22 @@ pub enum Command {
         #[command(subcommand)]
         command: QuotaCommand,
     },
-    /// Show how the topics, groups' settings, users, ACLs and quotas of a cluster differ from a file. Nothing is changed.
+    /// List, register, compare, delete and import the schemas of a registry.
+    ///
+    /// All but import work with any registry that speaks Confluent's REST API.
+    Schema {
+        #[command(subcommand)]
+        command: Box<ringlog_commands::schema::SchemaCommand>,
+    },
+    /// Show how the topics, groups' settings, users, ACLs, quotas and subjects of a cluster differ from a file. Nothing is changed.
     Plan(ringlog_commands::declared::PlanFlags),
-    /// Make a cluster's topics, groups' settings, users, ACLs and quotas those of a file.
+    /// Make a cluster's topics, groups' settings, users, ACLs, quotas and subjects those of a file.
     ///
     /// The cluster checks the changes before the first is made. Nothing is deleted without --delete.
     Apply(ringlog_commands::declared::ApplyFlags),
-    /// Print a cluster's topics, groups' settings, users, ACLs and quotas as a file for `plan` and `apply`.
+    /// Print a cluster's topics, groups' settings, users, ACLs, quotas and subjects as a file for `plan` and `apply`.
     #[command(mut_arg("json", |json| json.hide(true)))]
-    Export(BrokerFlags),
+    Export(ringlog_commands::schema::RegistryFlags),
     /// List who has changed what in the cluster, the failed logins, and the refused operations.
     Audit(ringlog_commands::audit::ListAudit),
     /// Copy the topics and groups of another cluster with their offsets, and take them over.

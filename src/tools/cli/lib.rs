@@ -94,6 +94,7 @@ pub fn run(cli: &Cli) -> u8 {
         Command::Export(flags) => ringlog_commands::run(Task::Export(flags.clone())),
         Command::Audit(flags) => ringlog_commands::run(Task::Audit(flags.clone())),
         Command::Quota { command } => ringlog_commands::run(Task::Quota(command.clone())),
+        Command::Schema { command } => ringlog_commands::run(Task::Schema(command.clone())),
         Command::Mirror { command } => ringlog_commands::run(Task::Mirror(command.clone())),
         Command::Config { command } => config(command),
         Command::Completion { shell } => {

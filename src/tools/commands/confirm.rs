@@ -59,7 +59,7 @@ impl ConfirmFlags {
     }
 
     /// Decides whether a command goes on. With `--dry-run` it doesn't, and gets the report to end with.
-    fn decide(&self, subject: &str, losses: &[String]) -> Result<Option<Report>, ClientError> {
+    pub(crate) fn decide(&self, subject: &str, losses: &[String]) -> Result<Option<Report>, ClientError> {
         if self.dry_run {
             let report = Report::default().fact("would change", subject);
             let mut table = Table::new(
@@ -93,10 +93,7 @@ impl ConfirmFlags {
     ) -> Result<Option<Report>, ClientError> {
         let preview = self.decide(subject, losses)?;
         if preview.is_none() && !losses.is_empty() && self.asks() {
-            // The question has blocked the event loop for any time. Brokers may have closed the idle connections, and
-            // the loop has to read the clock again before the next time limit begins.
-            session.disconnect();
-            session.pause().await;
+            session.resume().await;
         }
         Ok(preview)
     }

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, steps, result |
 //! | `user`, `acl`, `quota` | users, what they may do, and how much they may use |
+//! | `schema` | the subjects of a schema registry |
 //! | `audit` | who has changed what |
 //! | `deletion`, `elect`, `voters` | deleting topics and records; electing leaders; the voters of the quorum |
 //! | `confirm`, `contents`, `retention` | what a command will destroy, and the question before it |
@@ -58,6 +59,7 @@ pub mod produce;
 pub mod quota;
 mod report;
 mod retention;
+pub mod schema;
 mod session;
 mod settings;
 mod stopping;
@@ -103,11 +105,12 @@ pub enum Task {
     Txn(txn::TxnCommand),
     Acl(Box<acl::AclCommand>),
     Quota(quota::QuotaCommand),
+    Schema(Box<schema::SchemaCommand>),
     Audit(audit::ListAudit),
     Mirror(Box<mirror::MirrorCommand>),
     Plan(declared::PlanFlags),
     Apply(declared::ApplyFlags),
-    Export(BrokerFlags),
+    Export(schema::RegistryFlags),
     ListUsers(BrokerFlags),
     /// Set or remove the credentials of a user.
     AlterUser {
@@ -123,8 +126,8 @@ impl Task {
     fn brokers(&self) -> &BrokerFlags {
         match self {
             Task::Topic(command) => command.brokers(),
-            Task::Produce(flags) => &flags.brokers,
-            Task::Consume(flags) => &flags.brokers,
+            Task::Produce(flags) => &flags.registry.brokers,
+            Task::Consume(flags) => &flags.registry.brokers,
             Task::Group(command) => command.brokers(),
             Task::Lag { brokers, .. } | Task::AlterUser { brokers, .. } => brokers,
             Task::DescribeConfig(flags) => &flags.brokers,
@@ -134,11 +137,13 @@ impl Task {
             Task::Txn(command) => command.brokers(),
             Task::Acl(command) => command.brokers(),
             Task::Quota(command) => command.brokers(),
+            Task::Schema(command) => &command.registry().brokers,
             Task::Audit(flags) => &flags.brokers,
             Task::Mirror(command) => command.brokers(),
-            Task::Plan(flags) => &flags.source.brokers,
-            Task::Apply(flags) => &flags.source.brokers,
-            Task::Export(brokers) | Task::ListUsers(brokers) => brokers,
+            Task::Plan(flags) => &flags.source.registry.brokers,
+            Task::Apply(flags) => &flags.source.registry.brokers,
+            Task::Export(flags) => &flags.brokers,
+            Task::ListUsers(brokers) => brokers,
         }
     }
 }
@@ -228,7 +233,8 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         }
         Task::Plan(flags) => declared::plan(session, flags).await,
         Task::Apply(flags) => declared::apply(session, flags).await,
-        Task::Export(_) => declared::export(session).await,
+        Task::Export(flags) => declared::export(session, flags).await,
+        Task::Schema(command) => Ok(schema::run(session, command).await),
         Task::ListUsers(_) => user::list(session).await,
         Task::Acl(command) => acl::run(session, command).await,
         Task::Quota(command) => quota::run(session, command).await,

@@ -26,6 +26,13 @@ impl Session {
         let client = ClusterClient::new(&world, &options, &bootstrap);
         Session { world, page_login: security.page_login(), admin, client }
     }
+
+    /// Goes on after something has blocked the event loop for any time. Brokers may have closed the idle connections, and
+    /// the loop has to read the clock again before the next time limit begins.
+    pub(crate) async fn resume(&mut self) {
+        self.disconnect();
+        self.pause().await;
+    }
 }
 
 impl Deref for Session {

@@ -5,6 +5,7 @@ use crate::settings::Assignment;
 use clap::Args;
 use ringlog_client::ClientSecurity;
 use ringlog_conf::SchemaRegistrySettings;
+use ringlog_schemas::{BrokerLogin, RegistryAccess};
 use std::net::Ipv6Addr;
 
 /// The environment variables that select a cluster for commands. They aren't broker settings.
@@ -120,12 +121,17 @@ impl BrokerFlags {
     }
 
     /// The schema registry of the settings, or the one at `url`.
-    pub(crate) fn schema_registry(
-        &self,
-        url: Option<&str>,
-    ) -> Result<Option<SchemaRegistrySettings>, String> {
+    pub(crate) fn schema_registry(&self, url: Option<&str>) -> Result<Option<RegistryAccess>, String> {
         let Context { command_config, settings, .. } = self.choose(&Variables::read(), &Contexts::load)?;
-        ringlog_client::schema_registry(command_config.as_deref(), &settings, url)
+        let Some(settings) = ringlog_client::schema_registry(command_config.as_deref(), &settings, url)?
+        else {
+            return Ok(None);
+        };
+        let Target { bootstrap, security, .. } = self.target()?;
+        Ok(Some(RegistryAccess {
+            settings,
+            brokers: BrokerLogin { bootstrap, login: security.page_login() },
+        }))
     }
 
     /// Flags win over variables, and variables over the current context. An address never inherits a context from a

@@ -20,7 +20,8 @@ mod share;
 
 use super::offsets::{Isolation, Place};
 use super::position::{POSITION_HELP, Position};
-use super::session::{BrokerFlags, Session};
+use super::schema::RegistryFlags;
+use super::session::Session;
 use super::settings::Assignment;
 use brokers::consumer_conf;
 use clap::Args;
@@ -94,10 +95,6 @@ pub struct Consume {
     headers: Vec<Assignment>,
     #[command(flatten)]
     format: FormatFlags,
-    /// Print Avro, Protobuf and JSON Schema as JSON, with the schemas of this registry [default: the setting
-    /// schema.registry.url]. The setting schema.registry.basic.auth.user.info has its USER:PASSWORD.
-    #[arg(long, value_name = "URL")]
-    schema_registry: Option<String>,
     /// Print the bytes of keys and values, even if the settings name a schema registry.
     #[arg(long, conflicts_with = "schema_registry")]
     raw: bool,
@@ -105,7 +102,7 @@ pub struct Consume {
     #[arg(long)]
     read_committed: bool,
     #[command(flatten)]
-    pub(crate) brokers: BrokerFlags,
+    pub(crate) registry: RegistryFlags,
 }
 
 fn from_help() -> String {
@@ -159,8 +156,9 @@ impl Consume {
         if self.raw {
             return Ok(None);
         }
-        let settings = self.brokers.schema_registry(self.schema_registry.as_deref());
-        Ok(settings
+        Ok(self
+            .registry
+            .access()
             .map_err(|why| ClientError::Missing { what: "schema registry", why })?
             .map(SchemaRegistry::new))
     }

@@ -37,7 +37,8 @@ pub(super) struct Output<'a> {
 
 impl<'a> Output<'a> {
     pub(super) fn new(flags: &Consume, schemas: Schemas<'a>, times: Option<Range<i64>>) -> Self {
-        let (format, left) = (flags.format.format(flags.brokers.json), flags.count.unwrap_or(u64::MAX));
+        let (format, left) =
+            (flags.format.format(flags.registry.brokers.json), flags.count.unwrap_or(u64::MAX));
         let headers = flags.headers.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
         let (held, times) = if flags.group.is_some() { (times.map(Held::new), None) } else { (None, times) };
         Output {

@@ -3,7 +3,7 @@
 use ringlog_base::SortedSet;
 use ringlog_base::escape::printable;
 use ringlog_lines::{Decoding, Decodings, RecordFormat};
-use ringlog_schemas::{Framed, RecordDecoder, RecordPart};
+use ringlog_schemas::{Framed, MessageType, RecordDecoder, RecordPart, SchemaType};
 use ringlog_wire::batch::RecordView;
 
 /// Each note is printed once, and only this many are: a topic may have millions of records that can't be decoded.
@@ -45,7 +45,13 @@ impl<'a> Schemas<'a> {
                 let last = if printed.len() == NOTES_MAX { " Further notes are left out." } else { "" };
                 eprintln!("ringlog: {place}: {name} with schema ID {id}{raw}: {}{last}", printable(note));
             }
-            Some(Decoding { schema_id: id.into(), json: reading.json, note: reading.note })
+            let message = if reading.schema_type == Some(SchemaType::Protobuf) {
+                MessageType::of(&framed)
+            } else {
+                None
+            };
+            let message = message.map(|it| serde_json::json!(it));
+            Some(Decoding { schema_id: id.into(), message, json: reading.json, note: reading.note })
         };
         Decodings {
             key: read(RecordPart::Key, "key", record.key.filter(|_| shows_key)),

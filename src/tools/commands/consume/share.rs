@@ -34,7 +34,7 @@ async fn print_records(
     member: &mut ShareMember,
     mut schemas: Schemas<'_>,
 ) -> Result<(), ClientError> {
-    let format = flags.format.format(flags.brokers.json);
+    let format = flags.format.format(flags.registry.brokers.json);
     let mut left = flags.count.unwrap_or(u64::MAX);
     while left > 0 && session.world.stop_requests() == 0 && !output_is_closed() {
         // A release uses up one of a record's deliveries, so the member takes no more records than it will print.

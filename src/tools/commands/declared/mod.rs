@@ -4,15 +4,20 @@
 //! |---|---|
 //! | `survey` | what the cluster has |
 //! | `execute` | validates or makes the changes |
+//! | `subjects` | does both for a schema registry |
+//! | `rehearsal` | a registry in which new schemas are tried out |
 
 mod execute;
+mod rehearsal;
+mod subjects;
 mod survey;
 
 use super::confirm::{ConfirmFlags, counted};
 use super::contents::topic_name;
 use super::report::{Cell, Report, Table};
 use super::retention;
-use super::session::{BrokerFlags, Session};
+use super::schema::RegistryFlags;
+use super::session::Session;
 use clap::Args;
 use execute::{Mode, entries, execute};
 use ringlog_admin::contents::Cut;
@@ -21,8 +26,10 @@ use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_declared::{Change, Declaration, Lined, Mistake, Password, Plan};
 use ringlog_io::Runtime as _;
+use ringlog_schemas::RegistryClient;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use subjects::Subjects;
 
 /// How long a broker may take to learn of the changes.
 const SETTLING_MAX: Duration = Duration::from_secs(15);
@@ -37,7 +44,7 @@ pub struct SourceFlags {
     #[arg(long)]
     passwords: bool,
     #[command(flatten)]
-    pub(crate) brokers: BrokerFlags,
+    pub(crate) registry: RegistryFlags,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -79,6 +86,11 @@ impl From<Vec<Mistake>> for Failure {
 }
 
 impl SourceFlags {
+    /// Where the file's relative paths begin.
+    fn folder(&self) -> &Path {
+        self.file.parent().unwrap_or(Path::new(""))
+    }
+
     fn located(&self, mistakes: Vec<Mistake>) -> Vec<String> {
         let text = |Lined { line, value }| match line {
             0 => value,
@@ -106,9 +118,7 @@ impl SourceFlags {
         for Lined { line, value } in &plan.changes {
             let Change::SetPassword { user, .. } = value else { continue };
             let password = match &file.users[user].value.1 {
-                Password::File(path) => {
-                    ringlog_rt::read_password(&self.file.parent().unwrap_or(Path::new("")).join(path))
-                }
+                Password::File(path) => ringlog_rt::read_password(&self.folder().join(path)),
                 Password::Variable(name) => std::env::var(name)
                     .ok()
                     .filter(|it| !it.is_empty())
@@ -131,6 +141,7 @@ struct Proposal {
     plan: Plan,
     /// The records that the changed settings will delete.
     expiries: Vec<retention::Loss>,
+    subjects: Option<Subjects>,
 }
 
 async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal, Failure> {
@@ -141,7 +152,7 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
     if session.staleness().await?.is_some() {
         return Err(vec![Lined { line: 0, value: STALE.to_owned() }].into());
     }
-    let plan = ringlog_declared::plan(&file, &survey::survey(session, &file).await?, flags.passwords)?;
+    let mut plan = ringlog_declared::plan(&file, &survey::survey(session, &file).await?, flags.passwords)?;
     let refusals = execute(session, &plan.changes, Mode::Check).await?;
     if !refusals.is_empty() {
         return Err(refusals.into());
@@ -152,7 +163,27 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
             expiries.extend(retention::losses_of_topic(session, name, &entries(alterations)).await?);
         }
     }
-    Ok(Proposal { file, plan, expiries })
+    let subjects = Subjects::plan(&flags.registry, &file, flags.folder(), &mut plan)?;
+    if subjects.is_some() {
+        session.resume().await;
+    }
+    Ok(Proposal { file, plan, expiries, subjects })
+}
+
+/// Makes changes, and returns the refusals. Subjects come first, so that a new topic that demands a schema has one.
+async fn change(
+    session: &mut Session,
+    subjects: Option<&mut Subjects>,
+    changes: &[Lined<Change>],
+    passwords: &SortedMap<String, String>,
+) -> Result<Vec<Mistake>, ClientError> {
+    if let Some(subjects) = subjects {
+        if let Some(refusal) = subjects.execute(changes) {
+            return Ok(vec![refusal]);
+        }
+        session.resume().await;
+    }
+    execute(session, changes, Mode::Change(passwords)).await
 }
 
 /// The table row of each deletion. A topic's row says how many records it has.
@@ -186,8 +217,14 @@ fn tables(proposal: &Proposal, mut deletions: Table, words: Vec<[String; 3]>) ->
     words.into_iter().for_each(|it| deletions.row(it.map(Cell::Text)));
     let mut expiries = Table::new("losses", &["the new settings delete"]);
     proposal.expiries.iter().for_each(|it| expiries.row([it.text.as_str().into()]));
+    let mut lines = Table::new("differences", &["subject", "difference"]);
+    for change in &proposal.plan.changes {
+        if let Change::RegisterSchema { subject, difference, .. } = &change.value {
+            difference.iter().for_each(|line| lines.row([subject.as_str().into(), line.as_str().into()]));
+        }
+    }
     let report = Report::default().table(changes).table(deletions);
-    if expiries.rows.is_empty() { report } else { report.table(expiries) }
+    [lines, expiries].into_iter().filter(|table| !table.rows.is_empty()).fold(report, Report::table)
 }
 
 fn withheld() -> Table {
@@ -211,8 +248,9 @@ pub(crate) async fn apply(session: &mut Session, flags: &ApplyFlags) -> Result<R
 }
 
 async fn try_apply(session: &mut Session, flags: &ApplyFlags) -> Result<Report, Failure> {
-    let proposal = propose(session, &flags.source).await?;
-    let Proposal { file, plan, expiries } = &proposal;
+    let mut proposal = propose(session, &flags.source).await?;
+    let mut subjects = proposal.subjects.take();
+    let Proposal { file, plan, expiries, .. } = &proposal;
     let passwords = flags.source.passwords(file, plan)?;
     let expiring = Vec::from_iter(expiries.iter().filter(|it| !it.topics.is_empty()));
     if !flags.delete && !expiring.is_empty() {
@@ -233,11 +271,11 @@ async fn try_apply(session: &mut Session, flags: &ApplyFlags) -> Result<Report, 
     if flags.confirm.review(session, "the cluster", &losses).await?.is_some() {
         return Ok(report);
     }
-    let mut refusals = execute(session, &plan.changes, Mode::Change(&passwords)).await?;
+    let mut refusals = change(session, subjects.as_mut(), &plan.changes, &passwords).await?;
     // A refused change may be the replacement of something that is to be deleted.
     if flags.delete && refusals.is_empty() {
         let deletions = Vec::from_iter(plan.deletions.iter().cloned().map(|value| Lined { line: 0, value }));
-        refusals = execute(session, &deletions, Mode::Change(&passwords)).await?;
+        refusals = change(session, subjects.as_mut(), &deletions, &passwords).await?;
     }
     if !refusals.is_empty() {
         let mut problems = flags.source.located(refusals);
@@ -274,8 +312,14 @@ async fn settle(
     }
 }
 
-pub(crate) async fn export(session: &mut Session) -> Result<Report, ClientError> {
-    let problems = Vec::from_iter(session.staleness().await?.map(|_| STALE.to_owned()));
-    super::print(&ringlog_declared::export(&survey::survey(session, &Declaration::default()).await?));
+pub(crate) async fn export(session: &mut Session, flags: &RegistryFlags) -> Result<Report, ClientError> {
+    let mut problems = Vec::from_iter(session.staleness().await?.map(|_| STALE.to_owned()));
+    let mut resources = survey::survey(session, &Declaration::default()).await?;
+    let survey = |access| subjects::survey(&mut RegistryClient::new(access));
+    match flags.access().and_then(|access| access.map(survey).transpose()) {
+        Ok(subjects) => resources.subjects = subjects.unwrap_or_default(),
+        Err(why) => problems.push(format!("the subjects are missing: {why}")),
+    }
+    super::print(&ringlog_declared::export(&resources));
     Ok(Report { problems, ..Report::default() })
 }

@@ -24,6 +24,7 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
         users: users.into_iter().map(|(name, mechanisms)| (name, mechanisms.into_iter().collect())).collect(),
         acls: or_none(session.run(acls::list(None)).await, file.acls.is_empty())?.into_iter().collect(),
         quotas: or_none(session.run(quotas::list()).await, file.quotas.is_empty())?.into_iter().collect(),
+        subjects: SortedMap::new(),
     })
 }
 

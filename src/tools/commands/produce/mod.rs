@@ -3,14 +3,17 @@
 //! | file | duty |
 //! |---|---|
 //! | `input` | reads ahead |
+//! | `schemas` | encodes keys and values that have a schema |
 //! | `writer` | requests to leaders, and retries |
 
 mod input;
+mod schemas;
 mod writer;
 
 use super::advice::explain;
 use super::report::{Report, Table};
-use super::session::{BrokerFlags, Session};
+use super::schema::RegistryFlags;
+use super::session::Session;
 use super::settings::Assignment;
 use clap::{Args, ValueEnum};
 use input::{Arrival, InputQueue};
@@ -18,6 +21,7 @@ use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_lines::{BadLine, Batcher, BatcherConf, LineFormat, Placement};
 use ringlog_wire::batch::Codec;
+use schemas::Schemas;
 use serde_json::Value;
 use std::time::Duration;
 use writer::TopicWriter;
@@ -116,14 +120,29 @@ pub struct Produce {
     /// Compress the records.
     #[arg(long, value_enum, default_value = "none")]
     compression: Compression,
+    /// Values are JSON, and are encoded with the latest version of this subject, or with the schema of this ID.
+    #[arg(long, value_name = "SUBJECT|ID")]
+    value_schema: Option<String>,
+    /// The same for keys.
+    #[arg(long, value_name = "SUBJECT|ID")]
+    key_schema: Option<String>,
+    /// The Protobuf message of the values [default: the first in the schema].
+    #[arg(long, value_name = "NAME", requires = "value_schema")]
+    value_message: Option<String>,
+    /// The same for keys.
+    #[arg(long, value_name = "NAME", requires = "key_schema")]
+    key_message: Option<String>,
     #[command(flatten)]
-    pub(crate) brokers: BrokerFlags,
+    pub(crate) registry: RegistryFlags,
 }
 
 impl Produce {
     fn check(&self) -> Result<(), ClientError> {
         let (what, why) = match self.input {
             Input::Text if self.keep_partitions => ("--keep-partitions", "needs --input json"),
+            Input::Text if self.key_schema.is_some() && self.separator.is_none() => {
+                ("--key-schema", "needs --separator or --input json")
+            }
             Input::Json if self.separator.is_some() || self.null.is_some() => {
                 ("--separator and --null", "are for text, not for --input json")
             }
@@ -148,8 +167,10 @@ impl Produce {
             }
         };
         let format = match self.input {
-            Input::Text => LineFormat::Text { separator: self.separator.clone(), null: self.null.clone() },
-            Input::Json => LineFormat::Json,
+            Input::Text if self.key_schema.is_none() && self.value_schema.is_none() => {
+                LineFormat::Text { separator: self.separator.clone(), null: self.null.clone() }
+            }
+            _ => LineFormat::Json,
         };
         Ok(BatcherConf {
             topic: self.topic.clone(),
@@ -171,10 +192,11 @@ impl Produce {
 /// so far.
 pub(crate) async fn run(session: &mut Session, flags: &Produce) -> Result<Report, ClientError> {
     flags.check()?;
+    let schemas = Schemas::new(flags).map_err(|why| ClientError::Missing { what: "schema", why })?;
     let topic = session.topic(&flags.topic).await?;
     let batcher = Batcher::new(flags.batcher_conf(topic.partitions.len())?, session.world.random());
     let mut writer = TopicWriter::new(session, &topic, flags.acks).await?;
-    let ended = write_lines(session, flags.input, batcher, &mut writer).await;
+    let ended = write_lines(session, flags.input, schemas, batcher, &mut writer).await;
     let mut table = Table::new("records", &["partition", "records", "first offset", "last offset"]);
     for (partition, written) in writer.written().into_iter().enumerate().filter(|(_, it)| it.records > 0) {
         table.row([partition.into(), written.records.into(), written.first.into(), written.last.into()]);
@@ -190,6 +212,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Produce) -> Result<Report
 async fn write_lines(
     session: &mut Session,
     kind: Input,
+    mut schemas: Option<Schemas<'_>>,
     mut batcher: Batcher,
     writer: &mut TopicWriter,
 ) -> Result<Option<String>, ClientError> {
@@ -200,14 +223,22 @@ async fn write_lines(
     };
     let problem = 'input: loop {
         match input.take() {
-            Ok(Arrival::Lines(mut lines)) => loop {
-                match batcher.add(&lines, session.world.wall_ms()) {
-                    Ok(taken) if taken == lines.len() => break,
-                    Ok(taken) => lines = lines.slice(taken..),
-                    Err(bad) => break 'input Some(explain_line(&bad, kind)),
+            Ok(Arrival::Lines(lines)) => {
+                let rewritten = schemas.as_mut().and_then(|it| it.rewrite(&lines));
+                let (mut lines, misfit) =
+                    rewritten.map_or((lines, None), |(lines, misfit)| (lines.into(), misfit));
+                loop {
+                    match batcher.add(&lines, session.world.wall_ms()) {
+                        Ok(taken) if taken == lines.len() => break,
+                        Ok(taken) => lines = lines.slice(taken..),
+                        Err(bad) => break 'input Some(explain_line(&bad, kind)),
+                    }
+                    writer.write(session, batcher.take_round()).await?;
                 }
-                writer.write(session, batcher.take_round()).await?;
-            },
+                if misfit.is_some() {
+                    break misfit;
+                }
+            }
             Ok(Arrival::Nothing) => {
                 writer.write(session, batcher.take_round()).await?;
                 if writer.is_idle() {
@@ -233,7 +264,8 @@ fn explain_line(BadLine { number, text, why }: &BadLine, kind: Input) -> String 
     let why = match (kind == Input::Json).then(|| serde_json::from_slice::<Value>(text)) {
         Some(Err(error)) => format!("isn't JSON ({error})"),
         Some(Ok(json)) if OF_REGISTRY.iter().any(|name| json.get(name).is_some()) => {
-            "was read with a schema registry; to copy records, use `consume --raw`".to_owned()
+            "was read with a schema registry; name it with --schema-registry, or copy with `consume --raw`"
+                .to_owned()
         }
         _ => why.clone(),
     };
