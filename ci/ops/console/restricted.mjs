@@ -13,7 +13,7 @@ const broker = await launch("broker", "secured", PORT + 9, [HOME], [
   `sasl.oauthbearer.jwks.endpoint.url=file://${KEYS}`, `org.apache.kafka.sasl.oauthbearer.allowed.urls=file://${KEYS}`,
   "sasl.oauthbearer.expected.issuer=login", "sasl.oauthbearer.expected.audience=ringlog",
   "initial.users=admin:secret,alice:secret,monitor:secret,newcomer:secret", "super.users=User:admin",
-  `admin.listen=127.0.0.1:${PORT + 29}`, "shards=1",
+  `admin.listen=127.0.0.1:${PORT + 29}`, `schema.registry.listener=127.0.0.1:${PORT + 28}`, "shards=1",
 ]);
 const ringlog = commands(`--bootstrap 127.0.0.1:${PORT + 9} -X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN ` +
   "-X sasl.username=admin -X sasl.password=secret");
@@ -63,7 +63,7 @@ async function testForeignNames() {
     const answers = [];
     page.on("response", (response) => answers.push(response.text().catch(() => "")));
     for (const name of ["topics", "", "broker/1", "broker/1/replicas", "topic/orders", "groups", "transactions", "moves",
-      "mirrors", "access", "quotas", "requests", "findings"]) {
+      "schemas", "mirrors", "access", "quotas", "requests", "findings"]) {
       await visit(`#/${name}`);
       await page.waitForTimeout(300);
       await page.getByText("Loading").first().waitFor({ state: "hidden" });
@@ -72,6 +72,43 @@ async function testForeignNames() {
     assert.deepEqual(texts.filter((text) => text.includes("foreign")), [], user);
     assert.ok(texts.some((text) => text.includes("orders")), user);
   }
+}
+
+async function testSchemas() {
+  const markup = "<img src=x onerror=alert(1)>";
+  const register = (subject, ...fields) => {
+    const file = `${process.env.WORK}/order.avsc`;
+    writeFileSync(file, JSON.stringify({ type: "record", name: "Order", fields }));
+    ringlog(`schema register ${subject} ${file} --schema-registry http://127.0.0.1:${PORT + 28}`);
+  };
+  const id = { name: "id", type: "long" };
+  for (const subject of ["orders-value", "foreign-topic-value", "<b>a/b?</b>"]) register(subject, id);
+  register("orders-value", id, { name: "note", type: "string", default: markup });
+
+  const { api, heading, link, menu, picture, row, shows, visit } = await logIn("alice");
+  await menu("Schemas");
+  await row("Subjects", "orders-value").waitFor();
+  await shows("1 subject");
+  assert.match((await api("subjects?name=foreign-topic-value")).error, /There is no subject/);
+  await visit("#/topic/orders");
+  await link("orders-value").click();
+  await heading("orders-value");
+  await shows("Changes from version 1");
+  const added = await page.locator(".difference :is(ins, del)").allTextContents();
+  assert.deepEqual(added, [`+     {"name": "note", "type": "string", "default": "${markup}"}`]);
+  await picture("subject");
+  await page.getByRole("combobox").first().selectOption("1");
+  await page.getByText("Changes from").waitFor({ state: "hidden" });
+  await page.getByLabel("Compared with").selectOption("2");
+  await page.locator(".difference del").filter({ hasText: markup }).waitFor();
+
+  const admin = await logIn("admin");
+  await admin.menu("Schemas");
+  await page.getByLabel("Search subjects").fill("<B>");
+  await admin.shows("1 subject");
+  await admin.link("<b>a/b?</b>").click();
+  await admin.heading("<b>a/b?</b>");
+  await admin.shows('"name": "Order"');
 }
 
 async function testHiddenIsNotAbsent() {
@@ -139,6 +176,6 @@ async function testToken() {
 }
 
 await runCases((name) => controls(page, HOME).picture(name), [
-  testConsoleForOneTopic, testForeignNames, testHiddenIsNotAbsent, testEntriesThatCannotMatch, testToken,
+  testConsoleForOneTopic, testSchemas, testForeignNames, testHiddenIsNotAbsent, testEntriesThatCannotMatch, testToken,
 ]);
 await broker.stop();

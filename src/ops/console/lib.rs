@@ -16,6 +16,7 @@
 //! | `produce` | writes a record |
 //! | `acls`, `quotas`, `transactions`, `moves` | each lists these, and changes them |
 //! | `mirrors` | the lag and the problems of mirrors |
+//! | `subjects` | the cluster's own schema registry |
 //! | `space` | when disks will be full |
 //! | `groups` | consumer groups |
 //! | `changes` | creates, changes and deletes topics, and sets the offsets of groups |
@@ -41,6 +42,7 @@ mod quotas;
 mod reading;
 mod schemas;
 mod space;
+mod subjects;
 mod topic;
 mod transactions;
 mod unread;
@@ -48,6 +50,7 @@ mod unread;
 pub use calls::Relay;
 pub use page::{asset, index};
 pub use query::Query;
+pub use subjects::subjects;
 
 use calls::{Cluster, Problem};
 use ringlog_base::memory::Pool;

@@ -219,6 +219,10 @@ impl ConsolePages {
             "lag" => lag(&*self.node, query.get("group"), sight),
             "rebalances" => rebalances(&*self.node, query.get("group")?, sight),
             "requests" => requests(&*self.node, &self.metrics),
+            "subjects" => {
+                let registry = self.node.metadata().map(|it| it.registry().clone());
+                return Some(ringlog_console::subjects(registry.as_ref(), &query, sight));
+            }
             name => {
                 return self.console.view(&UserRelay::new(&*self.node, request.user), name, &query, sight);
             }

@@ -10,6 +10,7 @@ import { mirrorsPage } from "./mirrors.js";
 import { movesPage } from "./moves.js";
 import { quotasPage } from "./quotas.js";
 import { requestsPage } from "./requests.js";
+import { subjectPage, subjectsPage } from "./subjects.js";
 import { topicPage } from "./topic.js";
 import { topicsPage } from "./topics.js";
 import { transactionsPage } from "./transactions.js";
@@ -19,6 +20,7 @@ const PAGES = new Map([
   ["", ["Cluster", clusterPage]], ["broker", ["Broker", brokerPage, ""]],
   ["topics", ["Topics", topicsPage]], ["topic", ["Topic", topicPage, "topics"]],
   ["groups", ["Groups", groupsPage]], ["group", ["Group", groupPage, "groups"]],
+  ["schemas", ["Schemas", subjectsPage]], ["subject", ["Subject", subjectPage, "schemas"]],
   ["transactions", ["Transactions", transactionsPage]], ["moves", ["Moves", movesPage]],
   ["mirrors", ["Mirrors", mirrorsPage]], ["access", ["Access", accessPage]], ["quotas", ["Quotas", quotasPage]],
   ["requests", ["Requests", requestsPage]], ["findings", ["Findings", findingsPage]],

@@ -33,6 +33,7 @@ files! {
     "requests.js" JAVASCRIPT,
     "settings.js" JAVASCRIPT,
     "style.css" CSS,
+    "subjects.js" JAVASCRIPT,
     "topic.js" JAVASCRIPT,
     "topics.js" JAVASCRIPT,
     "transactions.js" JAVASCRIPT,

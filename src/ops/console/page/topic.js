@@ -5,6 +5,7 @@ import { get, groupsOf, repeat } from "./data.js";
 import { bytes, count, h, number, pending, setText, table } from "./dom.js";
 import { messagesView } from "./messages.js";
 import { settingsView } from "./settings.js";
+import { topicSubjects } from "./subjects.js";
 import { heldNotice } from "./transactions.js";
 
 const VIEWS = [["messages", "Messages"], ["partitions", "Partitions"], ["settings", "Settings"]];
@@ -116,7 +117,7 @@ export function topicPage({ words, isShown, report }) {
     href: `#/topic/${encodeURIComponent(name)}/${id}`, "aria-current": id === view ? "page" : null,
   }, title);
   return h("div", { class: "topic" }, h("div", { class: "heading" }, h("h1", {}, name), actions),
-    facts, readers, copied, held.element, written, charts.element,
+    facts, readers, topicSubjects(name, isShown, report), copied, held.element, written, charts.element,
     h("nav", { class: "tabs", "aria-label": "Views of this topic" }, VIEWS.map(tab)),
     (views[view] ?? partitions).element);
 }
