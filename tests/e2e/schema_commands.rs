@@ -169,7 +169,9 @@ fn what_consume_prints_is_produced_as_the_same_bytes() {
         "schema register value {}",
         it.save("a.proto", "syntax = 'proto3'; message A { int32 n = 1; } message B { int32 n = 1; }")
     ));
-    ["first", "copy"].map(|topic| it.cluster.expect(&format!("topic create {topic} --partitions 1"), ""));
+    for topic in ["first", "copy"] {
+        it.cluster.expect(&format!("topic create {topic} --partitions 1"), "");
+    }
     let produce =
         it.line("produce first --separator | --null - --key-schema key --value-schema 2 --value-message B");
     let ran = it.cluster.run(&produce, "{\"id\":1}|{\"n\":2}\r\n\n{\"id\":1}|-\n{\"id\":\"x\"}|{}\n");
