@@ -47,6 +47,12 @@ impl Topic {
             && SCHEMA_KEYS[..2].iter().any(|name| Validation::of(&self.configs, name).is_some())
     }
 
+    /// The qualified value of `schema.subject.prefix`.
+    #[must_use]
+    pub fn subject_prefix(&self) -> Option<Name> {
+        self.configs.get(PREFIX).filter(|it| !it.is_empty()).map(|prefix| qualify(".", prefix))
+    }
+
     /// The demands on keys and on values.
     #[must_use]
     pub fn demands(&self) -> [Option<Demand>; 2] {
@@ -58,8 +64,8 @@ impl Topic {
 
 impl Demand {
     fn new(topic: &Topic, part: usize, validation: Validation) -> Self {
-        let (subject, excluded_suffix) = match topic.configs.get(PREFIX).filter(|it| !it.is_empty()) {
-            Some(prefix) => (qualify(".", prefix), Some(SUFFIXES[1 - part])),
+        let (subject, excluded_suffix) = match topic.subject_prefix() {
+            Some(prefix) => (prefix, Some(SUFFIXES[1 - part])),
             None => ([&*topic.name, SUFFIXES[part]].concat().into(), None),
         };
         Demand { setting: SCHEMA_KEYS[part], validation, subject, excluded_suffix }

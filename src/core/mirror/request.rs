@@ -2,6 +2,7 @@
 
 use crate::coverage::{ACLS, GROUP_SETTINGS, GROUPS, HIDDEN, Subject, UNLISTED};
 use crate::finding::TEXT_BYTES_MAX;
+use crate::schemas;
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ClientTls, ErrorCode, Order, TopicId};
 use ringlog_cluster::{
@@ -64,7 +65,8 @@ pub fn definition(
 pub fn accepted(request: &AlterMirrorRequest) -> Result<Vec<String>, CommandError> {
     let is_valid = |it: &Str| {
         let is_known = Subject::of(it) != Subject::General
-            || ["", GROUPS, GROUP_SETTINGS, ACLS, HIDDEN, UNLISTED].contains(&it.as_str());
+            || it.starts_with(schemas::SUBJECT)
+            || ["", GROUPS, GROUP_SETTINGS, ACLS, HIDDEN, UNLISTED, schemas::SCHEMAS].contains(&it.as_str());
         is_known && it.len() <= TEXT_BYTES_MAX
     };
     if request.accepted.len() > OMISSIONS_MAX || !request.accepted.iter().all(is_valid) {

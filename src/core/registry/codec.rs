@@ -75,6 +75,7 @@ enums! {
         5 SetMode { scope, mode },
         6 Retire { key, guid },
         7 RaiseIdFloor(id),
+        8 Displace { subject, version, above },
     }
     SchemaType { 1 Avro, 2 Protobuf, 3 Json, }
     Mode { 1 ReadWrite, 2 ReadOnly, 3 ReadOnlyOverride, 4 Import, }

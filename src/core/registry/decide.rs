@@ -1,6 +1,6 @@
 //! The active controller's decision about a proposal. It takes all steps or none.
 
-use crate::names::{Name, SchemaKey, context_of};
+use crate::names::{Name, SchemaKey, context_of, qualify};
 use crate::schema::{Guid, Schema};
 use crate::state::{Edit, Meaning, Mode, Registry, Version};
 use std::sync::Arc;
@@ -33,6 +33,13 @@ pub enum Step {
     Remove {
         subject: Name,
         number: i32,
+    },
+    /// Frees the number of a version, which is soft-deleted and gets a new number beyond `above` and all others. Its ID keeps
+    /// its meaning, and so do the schemas that refer to it, because their references follow it.
+    Displace {
+        subject: Name,
+        version: Version,
+        above: i32,
     },
     SetConfig {
         scope: Name,
@@ -132,6 +139,7 @@ impl Draft {
                     self.deleted.push((subject, version));
                 }
             }
+            Step::Displace { subject, version, above } => self.displace(&subject, version, above)?,
             Step::SetConfig { scope, config } if self.state.config(&scope) != config.as_deref() => {
                 self.edit(Edit::Config { scope, config });
             }
@@ -147,8 +155,31 @@ impl Draft {
         Ok(())
     }
 
+    fn displace(&mut self, subject: &Name, old: Version, above: i32) -> Result<(), String> {
+        if self.state.version(subject, old.number).is_none_or(|it| it.id != old.id) {
+            return Ok(());
+        }
+        let last = self.state.versions(subject).next_back().map_or(0, |it| it.number).max(above);
+        let number = last.checked_add(1).ok_or_else(|| format!("{subject} has had its last version."))?;
+        self.add_version(subject.clone(), Version { number, is_deleted: true, ..old })?;
+        for key in Vec::from_iter(self.state.referrers(subject, old.number).cloned()) {
+            let mut schema = Schema::clone(self.state.schema(&key).expect("a referrer has a schema"));
+            for reference in &mut schema.references {
+                if reference.version == old.number && qualify(&key.context, &reference.subject) == *subject {
+                    reference.version = number;
+                }
+            }
+            self.edit(Edit::Schema { key, schema: Arc::new(schema) });
+        }
+        self.edit(Edit::RemoveVersion { subject: subject.clone(), number: old.number });
+        Ok(())
+    }
+
     fn id_for(&mut self, context: &str, schema: &Schema) -> Result<i32, String> {
-        if let Some(key) = self.state.keys_of(schema.guid).filter(|key| &*key.context == context).last() {
+        let is_same = |key: &&SchemaKey| {
+            &*key.context == context && self.state.schema(key).is_some_and(|it| it.means_the_same(schema))
+        };
+        if let Some(key) = self.state.keys_of(schema.guid).filter(is_same).last() {
             return Ok(key.id);
         }
         if self.state.next_id(context).is_none() {
@@ -171,7 +202,13 @@ impl Draft {
             _ => {}
         }
         let namesake = self.state.keys_of(schema.guid).next().and_then(|key| self.state.schema(key));
-        if namesake.is_some_and(|it| !it.means_the_same(&schema)) {
+        // A displacement changes the numbers in references, and keeps the GUID.
+        let unnumbered = |schema: &Schema| {
+            let mut schema = schema.clone();
+            schema.references.iter_mut().for_each(|it| it.version = 0);
+            schema
+        };
+        if namesake.is_some_and(|it| !unnumbered(it).means_the_same(&unnumbered(&schema))) {
             return Err(format!("The GUID {} belongs to another schema.", schema.guid));
         }
         self.edit(Edit::Schema { key, schema });

@@ -203,3 +203,31 @@ fn a_backup_is_completed_without_bringing_back_what_it_has_deleted() {
     assert_eq!(Vec::from_iter(versions), [(1, 1, true), (2, 4, false), (3, 2, true)]);
     assert_eq!(saved.versions("b").count(), 0);
 }
+
+/// The texts of an ID, with all that it refers to.
+fn texts(registry: &Registry, id: i32) -> Vec<String> {
+    registry.source_of(&SchemaKey::of("", id)).unwrap().files.into_iter().map(|(_, text)| text).collect()
+}
+
+#[test]
+fn references_keep_their_meaning_when_their_numbers_are_used_again() {
+    let (mut own, mut other) = (Registry::default(), Registry::default());
+    let both = |nth, ids: [i32; 2]| {
+        vec![add("t", 1, Some(ids[0]), schema(nth)), add("u", 1, Some(ids[1]), referring(9, "t", 1))]
+    };
+    commit(&mut own, both(1, [1, 2])).unwrap();
+    commit(&mut other, both(2, [3, 4])).unwrap();
+    let steps = |is_followed: &dyn Fn(&str) -> bool| {
+        own.steps_to_copy(&other, &"u".into(), other.version("u", 1).unwrap(), is_followed)
+    };
+    let left_out = own.clone().rehearse(steps(&|subject| subject == "u"));
+    assert_eq!(left_out.unwrap_err(), "Version 1 of t exists already, with the ID 1.");
+    let (mut copy, mut restored) = (own.clone(), own.clone());
+    copy.rehearse(steps(&|_| true)).unwrap();
+    restored.complete(&other);
+    for registry in [&mut copy, &mut restored] {
+        assert_eq!([texts(registry, 2), texts(registry, 4)], [texts(&own, 2), texts(&other, 4)]);
+        commit(registry, vec![add("v", 1, None, referring(9, "t", 1))]).unwrap();
+        assert_eq!(registry.version("v", 1).unwrap().id, 4);
+    }
+}

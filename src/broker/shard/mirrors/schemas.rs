@@ -3,13 +3,14 @@
 use super::source::{Source, problem_of};
 use super::supervisor::Supervisor;
 use ringlog_admin::{api, schemas as requests};
-use ringlog_base::{ErrorCode, SortedMap, SortedSet, weighted_chunks};
+use ringlog_base::{ErrorCode, SortedMap, weighted_chunks};
 use ringlog_cluster::Phase;
-use ringlog_mirror::schemas::{self, Copied, SCHEMAS, Treatment};
+use ringlog_mirror::schemas::{self, Copied, Progress, SCHEMAS};
 use ringlog_mirror::{Findings, Problem, Selection};
-use ringlog_registry::{Name, Proposal, Refusal, Registry, Step, decode_edits, topic_of};
+use ringlog_registry::{Name, Proposal, Refusal, Registry, Step, decode_edits};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::generated::FetchSchemasResponse;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,13 +23,13 @@ const PROPOSAL_BYTES: usize = 1 << 20;
 pub(super) async fn copy_task(supervisor: Rc<Supervisor>, mut source: Source, selection: Selection) {
     let node = source.node().clone();
     loop {
-        supervisor.until(|| supervisor.schemas().digests.is_some()).await;
+        supervisor.until(|| supervisor.schemas().borrow().digests.is_some()).await;
         if supervisor.is_ended() {
             return;
         }
         let began = node.world().mono();
         if copy(&supervisor, &mut source, &selection, false).await != Ok(true) {
-            supervisor.schemas().digests = None;
+            supervisor.schemas().borrow_mut().digests = None;
         }
         node.world().sleep(PAUSE.max(node.world().mono().saturating_sub(began))).await;
     }
@@ -44,7 +45,7 @@ pub(super) async fn follow(
     if let Err(problem) = copy(supervisor, source, selection, true).await {
         findings.problem(SCHEMAS, problem);
     }
-    supervisor.schemas().report(findings);
+    supervisor.schemas().borrow().report(findings);
     supervisor.wake();
 }
 
@@ -56,17 +57,13 @@ async fn copy(
     lists_all: bool,
 ) -> Result<bool, Problem> {
     let node = source.node().clone();
-    if supervisor.topics(Phase::is_fetching).is_empty()
-        || !source.connection(None).await?.versions().has(api::FETCH_SCHEMAS)
-    {
+    if supervisor.topics(Phase::is_fetching).is_empty() {
         return Ok(false);
     }
     let own = || node.view().read().registry().clone();
-    let known = supervisor.schemas().digests.filter(|(_, here)| !lists_all && *here == own().digest());
-    let first = match source.run(None, &requests::list(0, known.map_or(0, |it| it.0)).catching()).await? {
-        Err(refusal) if refusal.code == ErrorCode::UnsupportedVersion.code() => return Ok(false),
-        page => page?,
-    };
+    let known =
+        supervisor.schemas().borrow().digests.filter(|(_, here)| !lists_all && *here == own().digest());
+    let Some(first) = first_page(source, known.map_or(0, |it| it.0)).await? else { return Ok(false) };
     let is_ready = node.view().read().check_registry();
     match is_ready {
         Err(why) if !first.subjects.is_empty() => return Err(Problem::stop(why)),
@@ -80,10 +77,22 @@ async fn copy(
     let digest = first.digest;
     if known.is_none_or(|it| it.0 != digest) {
         let listed = list(source, first).await?;
-        copy_subjects(supervisor, source, selection, listed).await?;
+        let mirror = (supervisor.mirror().name.as_str(), selection);
+        copy_subjects(source, mirror, listed, supervisor.schemas(), &|| !supervisor.is_ended()).await?;
     }
-    supervisor.schemas().digests = Some((digest, own().digest()));
+    supervisor.schemas().borrow_mut().digests = Some((digest, own().digest()));
     Ok(true)
+}
+
+/// `None` if the source has no registry.
+async fn first_page(source: &mut Source, digest: i64) -> Result<Option<FetchSchemasResponse>, Problem> {
+    if !source.connection(None).await?.versions().has(api::FETCH_SCHEMAS) {
+        return Ok(None);
+    }
+    match source.run(None, &requests::list(0, digest).catching()).await? {
+        Err(refusal) if refusal.code == ErrorCode::UnsupportedVersion.code() => Ok(None),
+        page => Ok(Some(page?)),
+    }
 }
 
 /// The subjects that the mirror's user may see, with their fingerprints.
@@ -99,76 +108,72 @@ async fn list(source: &mut Source, mut page: FetchSchemasResponse) -> Result<Sor
     }
 }
 
-async fn copy_subjects(
-    supervisor: &Supervisor,
+/// Finds the conflicts that a new mirror would have, and changes nothing.
+pub(super) async fn rehearse(
     source: &mut Source,
+    mirror: &str,
     selection: &Selection,
-    listed: SortedMap<Name, u64>,
+    findings: &mut Findings,
 ) -> Result<(), Problem> {
-    let (node, mirror, patterns) = (source.node().clone(), &supervisor.mirror().name, selection.clone());
-    let select = move || {
-        let selected = listed.keys().filter(|it| schemas::is_selected(&patterns, it)).cloned();
-        (SortedSet::from_iter(selected), patterns.has_all_topics_from(""), listed)
-    };
-    let (selected, is_whole, listed) = node.world().compute(select).await;
-    let (mut waiting, mut wanted) = (Vec::from_iter(selected.iter().cloned()), selected.clone());
-    let as_of = |subject: &Name| {
-        let cluster = node.view().read();
-        let treatment = schemas::treatment(&cluster, mirror, subject, selected.contains(subject));
-        (listed.get(subject).copied().unwrap_or(0), cluster.registry().fingerprint(subject), treatment)
-    };
-    while !waiting.is_empty() && !supervisor.is_ended() {
-        let some = waiting.split_off(waiting.len().saturating_sub(SUBJECTS_AT_ONCE));
-        let mut changed = some.clone();
-        changed
-            .retain(|it| supervisor.schemas().subjects.get(it).is_none_or(|known| known.as_of != as_of(it)));
-        let read = read_all(source, &changed).await?;
-        let (mut own, mut steps, mut results) =
-            (node.view().read().registry().clone(), Vec::new(), Vec::new());
-        for (subject, theirs) in changed.into_iter().zip(read) {
-            let copying = match (theirs, as_of(&subject).2) {
-                (_, Treatment::Leave) => schemas::Copying::default(),
-                (Some(theirs), treatment) => schemas::copy(&mut own, &theirs, &subject, treatment, is_whole),
-                (None, _) => {
-                    let why = format!(
-                        "a copied schema refers to it, and the mirror's user lacks Describe on the topic {}",
-                        topic_of(&subject)
-                    );
-                    schemas::Copying { conflict: Some(why), ..Default::default() }
-                }
-            };
-            steps.extend(copying.steps);
-            results.push((subject, copying.conflict, copying.referred));
-        }
-        let bytes = |steps: &Vec<Step>| steps.iter().map(Step::text_bytes).sum();
-        for groups in weighted_chunks(steps, PROPOSAL_BYTES, bytes) {
-            propose(&node, groups.concat()).await?;
-        }
-        for (subject, conflict, referred) in results {
-            let copied = Copied { as_of: as_of(&subject), conflict, referred };
-            supervisor.schemas().subjects.insert(subject, copied);
-        }
-        for copied in
-            some.iter().filter_map(|it| supervisor.schemas().subjects.get(it).map(|it| it.referred.clone()))
-        {
-            waiting.extend(copied.into_iter().filter(|it| wanted.insert(it.clone())));
-        }
-        node.world().yield_now().await;
+    if source.node().view().read().registry().is_empty() {
+        return Ok(());
     }
-    supervisor.schemas().subjects.retain(|subject, _| wanted.contains(subject));
+    let Some(first) = first_page(source, 0).await? else { return Ok(()) };
+    let (listed, progress) = (list(source, first).await?, RefCell::default());
+    copy_subjects(source, (mirror, selection), listed, &progress, &|| false).await?;
+    progress.borrow().report(findings);
     Ok(())
 }
 
-/// Each subject as a registry of its own; `None` if the mirror's user may not see it.
-async fn read_all(source: &mut Source, subjects: &[Name]) -> Result<Vec<Option<Registry>>, Problem> {
-    let (operations, mut all) =
-        (Vec::from_iter(subjects.iter().map(|it| requests::read(it, 0).catching())), Vec::new());
+/// Unless `may_propose` holds, the steps are only tried.
+async fn copy_subjects(
+    source: &mut Source,
+    (mirror, selection): (&str, &Selection),
+    mut listed: SortedMap<Name, u64>,
+    progress: &RefCell<Progress>,
+    may_propose: &dyn Fn() -> bool,
+) -> Result<(), Problem> {
+    let (node, patterns) = (source.node().clone(), selection.clone());
+    let prefixes = schemas::prefixes(&node.view().read(), mirror);
+    let select = move || {
+        listed.retain(|it, _| schemas::is_selected(&patterns, &prefixes, it));
+        (listed, patterns.has_all_topics_from(""))
+    };
+    let (selected, is_whole) = node.world().compute(select).await;
+    let is_followed =
+        |it: &str| selected.contains_key(it) && schemas::is_followed(&node.view().read(), mirror, it);
+    let fingerprints = |it: &Name| (selected[it], node.view().read().registry().fingerprint(it));
+    for some in Vec::from_iter(selected.keys()).chunks(SUBJECTS_AT_ONCE) {
+        let mut changed = some.to_vec();
+        changed.retain(|it| is_followed(it) && !progress.borrow().has_copied(it, fingerprints(it)));
+        let read = read_all(source, &changed).await?;
+        let (mut own, mut steps, mut conflicts) =
+            (node.view().read().registry().clone(), Vec::new(), Vec::new());
+        for (subject, theirs) in changed.into_iter().zip(read).filter(|(subject, _)| is_followed(subject)) {
+            let copying = schemas::copy(&mut own, &theirs, subject, &is_followed, is_whole);
+            steps.extend(copying.steps);
+            conflicts.push((subject, copying.conflict));
+        }
+        let bytes = |steps: &Vec<Step>| steps.iter().map(Step::text_bytes).sum();
+        for groups in weighted_chunks(steps, PROPOSAL_BYTES, bytes).take_while(|_| may_propose()) {
+            propose(&node, groups.concat()).await?;
+        }
+        for (subject, conflict) in conflicts {
+            let copied = Copied { fingerprints: fingerprints(subject), conflict };
+            progress.borrow_mut().subjects.insert(subject.clone(), copied);
+        }
+        node.world().yield_now().await;
+    }
+    progress.borrow_mut().subjects.retain(|subject, _| selected.contains_key(subject));
+    Ok(())
+}
+
+/// Each subject as a registry of its own.
+async fn read_all(source: &mut Source, subjects: &[&Name]) -> Result<Vec<Registry>, Problem> {
+    let (operations, mut all) = (Vec::from_iter(subjects.iter().map(|it| requests::read(it, 0))), Vec::new());
     let replies = source.ask_all(None, &Vec::from_iter(operations.iter().map(|it| &it.request))).await?;
     for ((subject, operation), reply) in subjects.iter().zip(&operations).zip(replies) {
-        all.push(match operation.read(&reply).map_err(problem_of)? {
-            Err(refusal) if refusal.code == ErrorCode::TopicAuthorizationFailed.code() => None,
-            page => Some(read_rest(source, subject, page?).await?),
-        });
+        all.push(read_rest(source, subject, operation.read(&reply).map_err(problem_of)?).await?);
     }
     Ok(all)
 }

@@ -72,8 +72,8 @@ impl Supervisor {
         self.supervision.borrow_mut()
     }
 
-    pub(super) fn schemas(&self) -> RefMut<'_, Progress> {
-        self.schemas.borrow_mut()
+    pub(super) fn schemas(&self) -> &RefCell<Progress> {
+        &self.schemas
     }
 
     pub(super) fn wake(&self) {

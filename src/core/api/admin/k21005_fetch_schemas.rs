@@ -1,8 +1,9 @@
 //! FetchSchemas (key 21005), version 0: lists the subjects of the schema registry, or reads one, for a mirror. This API is
-//! Ringlog's own. A subject needs Describe on its topic, as in the registry's REST API.
+//! Ringlog's own. A subject needs Describe on its topic, as in the registry's REST API. The versions that it refers to come
+//! along.
 
 use super::{Api, Context, Plan};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_registry::{Edit, Name, Registry, encode_edits, topic_of};
 use ringlog_wire::generated::fetch_schemas_response::ListedSubject;
 use ringlog_wire::generated::{FetchSchemasRequest, FetchSchemasResponse};
@@ -19,10 +20,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let registry = context.cluster.registry();
     let refusal = |error: ErrorCode| FetchSchemasResponse { error_code: error.code(), ..Default::default() };
     Ok(context.respond(&match subject {
+        Some(name) if !context.may_see_topic(topic_of(&name)) => refusal(ErrorCode::TopicAuthorizationFailed),
         _ if context.cluster.check_registry().is_err() => refusal(ErrorCode::UnsupportedVersion),
+        Some(name) => read(registry, &name.as_str().into(), from),
         None => list(context, registry, from, digest),
-        Some(name) if context.may_see_topic(topic_of(&name)) => read(registry, &name.as_str().into(), from),
-        Some(_) => refusal(ErrorCode::TopicAuthorizationFailed),
     }))
 }
 
@@ -48,12 +49,13 @@ fn list(context: &Context<'_>, registry: &Registry, from: i32, known: i64) -> Fe
 
 fn read(registry: &Registry, subject: &Name, from: i32) -> FetchSchemasResponse {
     let (mut edits, mut bytes, mut next) = (Vec::from(registry.settings_of(subject)), 0, 0);
+    let mut seen = SortedSet::new();
     for (nth, version) in registry.versions(subject).skip_while(|it| it.number < from).enumerate() {
         if nth >= PAGE_ENTRIES || bytes >= PAGE_BYTES {
             next = version.number;
             break;
         }
-        for edit in registry.edits_of(subject, version) {
+        for edit in registry.edits_of(subject, version, &mut seen) {
             bytes +=
                 if let Edit::Schema { schema, .. } = &edit { schema.text_bytes() } else { subject.len() };
             edits.push(edit);

@@ -35,7 +35,7 @@ async fn wait_for_finding(pair: &Pair, text: &str) {
 }
 
 /// The subjects of the errors that a failover gets.
-async fn obstacles(pair: &Pair, request: AlterMirrorRequest) -> Vec<String> {
+pub(super) async fn obstacles(pair: &Pair, request: AlterMirrorRequest) -> Vec<String> {
     let findings = Caller::new(&pair.copy).run(&To::Any, &mirrors::alter(request)).await.findings;
     findings.iter().filter(|it| it.is_error).map(|it| it.subject.to_string()).collect()
 }

@@ -1,15 +1,19 @@
 //! Schemas that a mirror brings along.
 
-use super::histories::run;
+use super::failovers::obstacles;
+use super::histories::{LAYOUT, run};
 use super::moves::{promotion, take_over};
-use super::{Pair, forced_failover};
+use super::{EVENTS, MIRROR, Pair, forced_failover, run_pair};
 use crate::broker::ProcessEnd;
 use crate::cluster::caller::Caller;
 use crate::cluster::schemas::{Answers, insist, request};
 use crate::cluster::{Cluster, faults};
+use crate::exec::Exec;
 use futures_lite::future::zip;
+use ringlog_admin::mirrors::Action;
 use ringlog_rest::Method;
 use ringlog_seeds::Seeds;
+use ringlog_wire::generated::AlterMirrorRequest;
 use serde_json::{Value, json};
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,7 +48,7 @@ fn a_promotion_has_all_schemas_with_their_ids_and_settings() {
                 for _ in 0..3 {
                     pair.inject_fault().await;
                 }
-                [&pair.source, &pair.copy].into_iter().for_each(|it| faults::stop(it));
+                [&pair.source, &pair.copy].into_iter().for_each(faults::stop);
             };
             zip(
                 faults,
@@ -78,5 +82,34 @@ fn a_failover_gives_no_id_again_that_it_has_missed() {
             answers.register(&pair.copy, SUBJECT).await;
             answers.check_all(&pair.copy).await;
         });
+    });
+}
+
+#[test]
+fn an_id_with_another_meaning_holds_up_a_failover_until_it_is_accepted() {
+    run_pair(&Exec::new(1), [LAYOUT; 2], async |pair| {
+        pair.create_topic(EVENTS, 1, &[]).await;
+        let register = async |cluster, schema: &str| {
+            insist(
+                cluster,
+                Method::Post,
+                &format!("/subjects/{SUBJECT}/versions"),
+                &json!({ "schema": schema }),
+            )
+            .await
+            .1
+        };
+        assert_eq!(register(&pair.copy, r#""int""#).await["id"], 1);
+        pair.create_mirror().await;
+        assert_eq!(register(&pair.source, r#""string""#).await["id"], 1);
+        let subject = format!("subject {SUBJECT}");
+        pair.until("the conflict is found", |it| it.findings.iter().any(|it| it.subject == subject.as_str()))
+            .await;
+        pair.source.nodes.iter().for_each(|node| node.end_now(ProcessEnd::PowerCut));
+        let failover = Action::Failover.request(MIRROR);
+        assert_eq!(obstacles(&pair, failover.clone()).await, [subject.as_str()]);
+        take_over(&pair, AlterMirrorRequest { accepted: vec![subject.into()], ..failover }, "failed-over")
+            .await;
+        assert_eq!(get(&pair.copy, "/schemas/ids/1").await["schema"], r#""int""#);
     });
 }

@@ -18,8 +18,9 @@ pub(super) async fn save(node: Rc<TierContext>, versions: Vec<(Name, i32)>) {
         if !status.is_owner {
             return;
         }
+        let mut seen = ringlog_base::SortedSet::new();
         let edits_of = |(subject, number): &(Name, i32)| {
-            Some(registry.edits_of(subject, registry.version(subject, *number)?))
+            Some(registry.edits_of(subject, registry.version(subject, *number)?, &mut seen))
         };
         let object =
             SchemasObject { epoch: status.epoch, applied: cluster.applied(), random: node.world().random() };
