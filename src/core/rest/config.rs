@@ -32,6 +32,10 @@ impl Call<'_> {
         self.require_writable(&scope)?;
         let mut warnings = Vec::new();
         let config = updated(self.own_config(&scope), self.body.object()?, &scope, &mut warnings)?;
+        // Otherwise a user could redirect the requests of somebody with more rights.
+        if let Some(target) = self.body.object()?["alias"].as_str().filter(|it| !it.is_empty()) {
+            self.require(Access::Configure, &qualify(context_of(&scope), target), action::CONFIG)?;
+        }
         // A client writes `compatibility`, and reads `compatibilityLevel`.
         let members = config.as_object().into_iter().flatten();
         let mut answer: Value = members

@@ -56,8 +56,9 @@ impl Call<'_> {
         Ok(Outcome::Propose(self.change(forget(&scope).into(), audit, "{}".to_owned())))
     }
 
+    /// An alias isn't followed, so that nothing is deleted under another name.
     fn subject_to_delete(&self, name: &str) -> Decided<Name> {
-        let subject = self.subject(name);
+        let subject = self.depend_on(self.qualify(name));
         self.require(Access::Delete, &subject, action::DELETE)?;
         self.registry.versions(&subject).next().ok_or_else(|| no_subject(&subject))?;
         self.require_writable(&subject)?;

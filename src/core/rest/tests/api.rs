@@ -137,6 +137,7 @@ fn contexts_count_their_own_ids_and_aliases_lead_to_their_subjects() {
     cluster.fails("DELETE /contexts/.eu", NONE, 42211);
     cluster.ok("PUT /config/nick", json!({"alias": "a"}));
     assert_eq!(cluster.register("nick", record("A", &["x"])), [2, 2]);
+    cluster.fails("DELETE /subjects/nick", NONE, 40401);
     let listed = cluster.get("/schemas?aliases=true&latestOnly=true");
     assert_eq!(
         [&listed[0]["version"], &listed[0]["aliases"], &listed[1]],

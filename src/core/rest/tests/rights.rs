@@ -54,6 +54,7 @@ fn neither_a_reference_nor_an_alias_widens_the_rights() {
     let mut stealing = referring("M", "A", "atom");
     stealing["references"][0]["version"] = json!(2);
     cluster.fails("POST /subjects/mine/versions", stealing, 40301);
+    cluster.fails("PUT /config/mine", json!({"alias": "atom"}), 40301);
     cluster.elsewhere("PUT /config/mine", json!({"alias": "atom"}));
     cluster.broker = cluster.controller.clone();
     cluster.fails("GET /subjects/mine/versions/2", NONE, 40301);
