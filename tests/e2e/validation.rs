@@ -1,4 +1,5 @@
 //! Topics that demand valid records, with the broker's own registry and its child process.
+#![expect(clippy::disallowed_types, reason = "a plain socket finds a free port")]
 
 use crate::broker::client::{PRODUCE, TestClient, error_code, now_ms, produce_request};
 use crate::broker::{BrokerProcess, Launch, TestDir, wait_for};

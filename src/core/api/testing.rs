@@ -309,6 +309,7 @@ impl Fixture {
     }
 
     /// Follows a plan to its last step.
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of plan")]
     fn perform(&mut self, header: RequestHeader, mut plan: Plan) -> Plan {
         let version = header.version;
         loop {

@@ -256,3 +256,31 @@ fn without_limits_all_operations_are_reported() {
     let response: DescribeClusterResponse = fixture.ask(60, 2, &request).message();
     assert_eq!(response.cluster_authorized_operations, 0b1_1111_1010_0000);
 }
+
+#[test]
+fn only_an_administrator_points_a_topic_at_other_subjects() {
+    use ringlog_wire::generated::create_topics_request::CreatableTopicConfig;
+    use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+    use ringlog_wire::generated::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+    let (name, value) = (Str::from("schema.subject.prefix"), Some(Str::from("secret")));
+    let configs = vec![CreatableTopicConfig { name: name.clone(), value: value.clone() }];
+    let new = CreatableTopic {
+        name: "new".into(),
+        num_partitions: 1,
+        replication_factor: 1,
+        configs,
+        ..Default::default()
+    };
+    let configs = vec![AlterableConfig { name, config_operation: 0, value }];
+    let resources = vec![AlterConfigsResource { resource_type: 2, resource_name: "t".into(), configs }];
+    let mut fixture = Fixture::new();
+    fixture.topic("t");
+    fixture
+        .allow_only(const { &[topic(AclOperation::Create, "new"), topic(AclOperation::AlterConfigs, "t")] });
+    let created: CreateTopicsResponse =
+        fixture.ask(19, 7, &CreateTopicsRequest { topics: vec![new], ..Default::default() }).message();
+    let altered: IncrementalAlterConfigsResponse =
+        fixture.ask(44, 1, &IncrementalAlterConfigsRequest { resources, validate_only: false }).message();
+    let denied = ErrorCode::ClusterAuthorizationFailed.code();
+    assert_eq!([created.topics[0].error_code, altered.responses[0].error_code], [denied; 2]);
+}

@@ -98,6 +98,22 @@ pub(super) fn check_names<'a>(
     Err(invalid(format!("Null value not supported for : {}", missing.join(", "))))
 }
 
+/// Only an administrator may point a topic at other subjects, because its refusals name their fields, and it keeps them from
+/// being deleted.
+pub(super) fn authorize_prefix(
+    context: &Context<'_>,
+    old: Option<&SortedMap<String, String>>,
+    new: &SortedMap<String, String>,
+) -> Result<(), CommandError> {
+    let name = ringlog_conf::topic::SCHEMA_KEYS[2];
+    if new.get(name).is_none_or(|prefix| old.and_then(|it| it.get(name)) == Some(prefix)) {
+        return Ok(());
+    }
+    let denied =
+        |error| CommandError::new(error, format!("Setting {name} needs AlterConfigs on the cluster."));
+    context.authorize_cluster(AclOperation::AlterConfigs).map_err(denied)
+}
+
 /// Checks the configuration that the target would have after a change.
 pub(super) fn check(
     context: &Context<'_>,
@@ -105,6 +121,7 @@ pub(super) fn check(
     configs: &SortedMap<String, String>,
     validate_only: bool,
 ) -> Result<(), CommandError> {
+    authorize_prefix(context, context.cluster.configs_of(target), configs)?;
     check_values(context, target, configs)?;
     // A validate-only request never reaches the controller, so the broker applies the controller's rules itself.
     // Real changes are left to the controller, because this broker's metadata may be stale.

@@ -122,6 +122,7 @@ type Results<K = Str> = Vec<(K, Result<Topic, CommandError>)>;
 fn check(context: &Context<'_>, topic: &CreatableTopic) -> CheckedTopic {
     authorize(context, topic)?;
     let new = new_topic(context, topic)?;
+    super::config_resource::authorize_prefix(context, None, &new.configs)?;
     let partitions = usize::try_from(new.partitions).unwrap_or(new.assignment.len());
     let counted = context.count_mutations(partitions, QUOTA_ERROR_FROM);
     counted.map(|()| (new, partitions)).map_err(|(error, why)| CommandError::new(error, why))
