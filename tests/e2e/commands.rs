@@ -511,6 +511,10 @@ fn transactions_are_shown_and_aborted() {
     stuck.write("stuck");
     cluster.expect("produce t", "behind\n");
     assert_eq!(cluster.expect(committed, ""), "committed\nafter\n");
+    let hidden = cluster.run("consume t --read-committed --to 2999-01-01", "").stderr;
+    assert!(
+        String::from_utf8_lossy(&hidden).contains("t-0: an open transaction hides the records from offset")
+    );
     let offsets = cluster.expect("consume t --from -2 --stop-at-end --show offset", "");
     let (start, _) = offsets.split_once('\t').expect("the offset of the open record");
     assert!(cluster.refused("txn abort --topic t --partition 0 --start-offset 0").contains("txn hanging"));

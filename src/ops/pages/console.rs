@@ -94,7 +94,10 @@ pub(crate) fn routes(
     parser: SharedParser,
 ) -> Vec<Route> {
     let (access, own) = (ConsoleAccess::of(conf), node.clone());
-    let newest = Box::new(move || own.metadata().map(|it| it.registry().clone()).unwrap_or_default());
+    let newest = Box::new(move |topic: &str| {
+        let metadata = own.metadata().unwrap_or_default();
+        (metadata.registry().clone(), metadata.topic(topic).and_then(|it| it.subject_prefix()))
+    });
     let schemas = Some(SchemaRegistry::in_broker(conf.schema_registry.clone(), newest, parser));
     let pages = Arc::new(ConsolePages {
         console: Console::new(metrics.pool(PoolKind::Work), schemas),

@@ -75,7 +75,7 @@ impl RecordEncoder {
     /// A sentence that says why there is no such schema.
     pub fn by_id(&mut self, id: SchemaId) -> Result<Encoding, String> {
         if !self.by_id.contains_key(&id) {
-            let (_, source) = self.registry.with_references(&path_of(id), ".", &mut self.servers)?;
+            let (_, source) = self.registry.with_references(&path_of(".", id), ".", &mut self.servers)?;
             self.by_id.insert(id, Encoding { id, source: PackedSource::new(&source) });
         }
         Ok(self.by_id[&id].clone())

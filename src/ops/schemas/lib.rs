@@ -68,6 +68,7 @@ use registry::{Registry, Servers};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::PARSER_BYTES_MAX;
 use ringlog_conf::SchemaRegistrySettings;
+use ringlog_registry::{Name, context_of};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -125,7 +126,8 @@ enum Origin {
     Own(NewestRegistry, OwnSchemas),
 }
 
-type NewestRegistry = Box<dyn Fn() -> ringlog_registry::Registry + Send>;
+/// Gives the registry, and a topic's `schema.subject.prefix`.
+type NewestRegistry = Box<dyn Fn(&str) -> (ringlog_registry::Registry, Option<Name>) + Send>;
 
 enum ParserAccess {
     Own(Parser),
@@ -164,6 +166,7 @@ impl SchemaRegistry {
         let none = OwnSchemas {
             registry: Default::default(),
             topic: String::new(),
+            prefix: None,
             may_describe: Box::new(|_| false),
         };
         let origin = settings.map_or(Origin::Own(own, none), Origin::servers);
@@ -178,7 +181,8 @@ impl SchemaRegistry {
         may_describe: Box<dyn Fn(&str) -> bool + Send>,
     ) -> Option<&mut Self> {
         if let Origin::Own(newest, schemas) = &mut self.origin {
-            *schemas = OwnSchemas { registry: newest(), topic: topic.to_owned(), may_describe };
+            let (registry, prefix) = newest(topic);
+            *schemas = OwnSchemas { registry, topic: topic.to_owned(), prefix, may_describe };
             if schemas.registry.is_empty() {
                 return None;
             }
@@ -191,7 +195,13 @@ impl SchemaRegistry {
         if let Origin::Servers(_, servers) = &mut self.origin {
             servers.disconnect();
         }
-        RecordDecoder { source: self, deadline: None, prepared: SortedMap::new(), prepared_bytes: 0 }
+        RecordDecoder {
+            source: self,
+            deadline: None,
+            context: context_of("").into(),
+            prepared: SortedMap::new(),
+            prepared_bytes: 0,
+        }
     }
 }
 
@@ -201,7 +211,8 @@ pub struct RecordDecoder<'a> {
     deadline: Option<Instant>,
     /// The schemas that the child has parsed, or the notes about its failures. Otherwise each record with a bad schema would
     /// cost a process, and the time until that fails.
-    prepared: SortedMap<SchemaId, Prepared>,
+    prepared: SortedMap<(Name, SchemaId), Prepared>,
+    context: Name,
     prepared_bytes: usize,
 }
 
@@ -211,6 +222,13 @@ impl RecordDecoder<'_> {
     /// After this time, the decoder begins neither a request nor a record.
     pub fn set_deadline(&mut self, deadline: Instant) {
         self.deadline = Some(deadline);
+    }
+
+    /// The next IDs count in the context of this subject or prefix, if the registry is asked over HTTP.
+    pub fn set_context_of(&mut self, subject: &str) {
+        if *self.context != *context_of(subject) {
+            self.context = context_of(subject).into();
+        }
     }
 
     /// Blocks until the registry and the child process have answered, or have missed their time limits.
@@ -238,12 +256,15 @@ impl RecordDecoder<'_> {
 
     /// Gets a schema, and has the child process parse it.
     fn prepare(&mut self, id: SchemaId) -> Result<Prepared, String> {
-        if let Some(prepared) = self.prepared.get(&id) {
+        let key = (self.context.clone(), id);
+        if let Some(prepared) = self.prepared.get(&key) {
             return Ok(prepared.clone());
         }
         let SchemaRegistry { origin, parser } = &mut *self.source;
         let schema = match origin {
-            Origin::Servers(registry, servers) => registry.schema(id, &mut **servers, self.deadline)?,
+            Origin::Servers(registry, servers) => {
+                registry.schema((&key.0, id), &mut **servers, self.deadline)?
+            }
             Origin::Own(_, schemas) => schemas.schema(id)?,
         };
         let source = PackedSource::new(&schema);
@@ -257,9 +278,9 @@ impl RecordDecoder<'_> {
         match (&prepared.1, origin) {
             // The registry's cache forgets a failure after a while, which matters to a decoder that runs for days.
             (Err(note), Origin::Servers(registry, servers)) => {
-                registry.refuse(id, note.clone(), servers.now())
+                registry.refuse((&key.0, id), note.clone(), servers.now())
             }
-            _ => drop(self.prepared.insert(id, prepared.clone())),
+            _ => drop(self.prepared.insert(key, prepared.clone())),
         }
         Ok(prepared)
     }

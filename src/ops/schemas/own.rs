@@ -2,22 +2,25 @@
 
 use crate::SchemaId;
 use ringlog_languages::Source;
-use ringlog_registry::{Guid, Registry, SchemaKey, context_of, topic_of};
+use ringlog_registry::{Guid, Name, Registry, SchemaKey, context_of, topic_of};
 
 /// The registry as one user of the console sees it in one topic.
 pub(crate) struct OwnSchemas {
     pub(crate) registry: Registry,
     pub(crate) topic: String,
+    /// The topic's `schema.subject.prefix`.
+    pub(crate) prefix: Option<Name>,
     /// Whether the user may describe a topic. Any producer can put any ID into a record, so reading the record isn't enough.
     pub(crate) may_describe: Box<dyn Fn(&str) -> bool + Send>,
 }
 
 impl OwnSchemas {
-    /// An ID counts in the context in which the topic's subject has it, and otherwise in the default context.
+    /// An ID counts in the context of the topic's prefix, or else where the topic's subject has it, or else in the default context.
     pub(crate) fn schema(&self, id: SchemaId) -> Result<Source, String> {
         let registry = &self.registry;
         let keys: Vec<SchemaKey> = match id {
             SchemaId::Guid(guid) => registry.keys_of(Guid(guid.to_be_bytes())).cloned().collect(),
+            SchemaId::Number(id) if let Some(prefix) = &self.prefix => vec![SchemaKey::of(prefix, id)],
             SchemaId::Number(id) => {
                 let contexts = std::iter::once(context_of("")).chain(registry.contexts());
                 contexts.map(|context| SchemaKey { context: context.into(), id }).collect()
@@ -52,13 +55,14 @@ mod tests {
         }
         let text = |topic: &str, id| {
             let (registry, may_describe) = (registry.clone(), Box::new(|topic: &str| topic != "secret"));
-            let source =
-                OwnSchemas { registry, topic: topic.to_owned(), may_describe }.schema(SchemaId::Number(id));
+            let prefix = (topic == "european").then(|| ":.eu:ord".into());
+            let source = OwnSchemas { registry, topic: topic.to_owned(), prefix, may_describe }
+                .schema(SchemaId::Number(id));
             source.map(|mut it| it.files.remove(0).1).unwrap_or_default()
         };
         assert_eq!(
-            [text("orders", 1), text("other", 1), text("other", 2)],
-            [":.eu:orders-value", "", "shared"]
+            [text("orders", 1), text("other", 1), text("other", 2), text("european", 1)],
+            [":.eu:orders-value", "", "shared", ":.eu:orders-value"]
         );
     }
 }

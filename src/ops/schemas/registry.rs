@@ -5,7 +5,7 @@ use crate::SchemaId;
 use crate::client::in_path;
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_languages::Source;
-use ringlog_registry::{SchemaType, context_of, qualify};
+use ringlog_registry::{SchemaType, context_of, context_scope, qualify};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -92,8 +92,11 @@ struct Search<'a> {
     bytes: usize,
 }
 
-pub(crate) fn path_of(id: SchemaId) -> String {
+pub(crate) fn path_of(context: &str, id: SchemaId) -> String {
     match id {
+        SchemaId::Number(_) if let Ok(scope) = in_path(&context_scope(context)) => {
+            format!("/schemas/ids/{id}?subject={scope}")
+        }
         SchemaId::Number(_) => format!("/schemas/ids/{id}"),
         SchemaId::Guid(_) => format!("/schemas/guids/{id}"),
     }
@@ -106,16 +109,16 @@ impl Registry {
     /// A sentence that says why there is no schema.
     pub(crate) fn schema(
         &mut self,
-        id: SchemaId,
+        (context, id): (&str, SchemaId),
         servers: &mut dyn Servers,
         deadline: Option<Instant>,
     ) -> Result<Source, String> {
         let mut search = Search { servers, deadline, names: SortedSet::new(), files: Vec::new(), bytes: 0 };
-        let document = self.document(&path_of(id), &mut search)?;
+        let document = self.document(&path_of(context, id), &mut search)?;
         let schema_type = document.schema_type.unwrap_or_default();
         // The payload of a JSON Schema is readable without the schema.
         if schema_type != SchemaType::Json {
-            self.collect("", ".", &document, &mut search)?;
+            self.collect("", context, &document, &mut search)?;
         }
         Ok(Source { schema_type, files: search.files })
     }
@@ -138,8 +141,8 @@ impl Registry {
     }
 
     /// Remembers that a schema can't be used.
-    pub(crate) fn refuse(&mut self, id: SchemaId, note: String, now: Instant) {
-        self.keep(&path_of(id), Err(note), 0, now);
+    pub(crate) fn refuse(&mut self, (context, id): (&str, SchemaId), note: String, now: Instant) {
+        self.keep(&path_of(context, id), Err(note), 0, now);
     }
 
     /// Adds a document to the files, after its references. `REFERENCES_MAX` limits the recursion.
@@ -278,7 +281,7 @@ mod tests {
     use serde_json::json;
 
     fn files(registry: &mut Registry, servers: &mut FakeServers, id: i32) -> Result<Vec<String>, String> {
-        let schema = registry.schema(SchemaId::Number(id), servers, None)?;
+        let schema = registry.schema((".", SchemaId::Number(id)), servers, None)?;
         Ok(schema.files.into_iter().map(|(name, text)| format!("{name}={text}")).collect())
     }
 
@@ -342,7 +345,10 @@ mod tests {
         (servers.is_away, servers.now) = (false, servers.now + OUTAGE_PAUSE);
         assert_eq!(files(&mut registry, &mut servers, 1).unwrap(), ["=new"]);
         let deadline = Some(servers.now);
-        assert_eq!(registry.schema(SchemaId::Number(2), &mut servers, deadline), Err(TOO_LATE.to_owned()));
+        assert_eq!(
+            registry.schema((".", SchemaId::Number(2)), &mut servers, deadline),
+            Err(TOO_LATE.to_owned())
+        );
     }
 
     #[test]

@@ -189,10 +189,11 @@ struct Printer<'a> {
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
 pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), ClientError> {
     let mut registry = flags.registry()?;
-    let schemas = Schemas::new(registry.as_mut().map(SchemaRegistry::decoder));
+    let mut schemas = Schemas::new(registry.as_mut().map(SchemaRegistry::decoder));
     let (mut names, mut places) = (SortedMap::new(), Vec::new());
     for name in &flags.topics {
         let topic = session.topic(name).await?;
+        schemas.learn_context(session, name).await?;
         let all: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
         if let Some(unknown) = flags.partition.iter().find(|partition| !all.contains(partition)) {
             let why = format!("{name} has no partition {unknown}");
@@ -344,6 +345,15 @@ impl Printer<'_> {
         if let Some(end) = self.end {
             self.ends = session.resolve(places, end, isolation).await?;
             positions.retain(|place, at| *at < self.ends[place]);
+        }
+        if isolation == Isolation::ReadCommitted && self.flags.times(session.world.wall_ms()).is_some() {
+            let ends = session.resolve(places, Position::Latest, Isolation::ReadUncommitted).await?;
+            // These ends are asked for last, so that only an open transaction can make them the lower ones.
+            let stable = session.resolve(places, Position::Latest, isolation).await?;
+            for (place, offset) in stable.iter().filter(|(place, offset)| **offset < ends[*place]) {
+                let name = ringlog_admin::place_text(place);
+                eprintln!("ringlog: {name}: an open transaction hides the records from offset {offset} on");
+            }
         }
         (self.positions, self.ahead) = (positions, None);
         Ok(())

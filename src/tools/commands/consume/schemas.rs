@@ -1,7 +1,10 @@
 //! Decodes the keys and values that have a schema in a registry.
 
-use ringlog_base::SortedSet;
+use crate::session::Session;
+use ringlog_admin::settings::{self, Resource};
 use ringlog_base::escape::printable;
+use ringlog_base::{SortedMap, SortedSet};
+use ringlog_client::ClientError;
 use ringlog_lines::{Decoding, Decodings, RecordFormat};
 use ringlog_schemas::{Framed, MessageType, RecordDecoder, RecordPart, SchemaType};
 use ringlog_wire::batch::RecordView;
@@ -12,12 +15,29 @@ const NOTES_MAX: usize = 20;
 pub(super) struct Schemas<'a> {
     /// `None` without a registry.
     decoder: Option<RecordDecoder<'a>>,
+    /// The topics' `schema.subject.prefix`, which may name a context.
+    prefixes: SortedMap<String, String>,
     printed_notes: SortedSet<String>,
 }
 
 impl<'a> Schemas<'a> {
     pub(super) fn new(decoder: Option<RecordDecoder<'a>>) -> Self {
-        Schemas { decoder, printed_notes: SortedSet::new() }
+        Schemas { decoder, prefixes: SortedMap::new(), printed_notes: SortedSet::new() }
+    }
+
+    /// A user without DescribeConfigs on the topic gets the context of the registry's URL.
+    pub(super) async fn learn_context(
+        &mut self,
+        session: &mut Session,
+        topic: &str,
+    ) -> Result<(), ClientError> {
+        if self.has_registry() {
+            let (resource, name) = (Resource::Topic(topic.to_owned()), ringlog_conf::topic::SCHEMA_KEYS[2]);
+            let found = session.run(settings::describe(&resource, Some(&[name]), false).catching()).await?;
+            let prefix = found.into_iter().flatten().find(|it| it.name == name).and_then(|it| it.value);
+            self.prefixes.extend(prefix.map(|it| (topic.to_owned(), it.to_string())));
+        }
+        Ok(())
     }
 
     pub(super) fn has_registry(&self) -> bool {
@@ -32,6 +52,7 @@ impl<'a> Schemas<'a> {
         format: &RecordFormat,
     ) -> Decodings {
         let Some(decoder) = &mut self.decoder else { return Decodings::default() };
+        decoder.set_context_of(self.prefixes.get(topic).map_or("", String::as_str));
         let [shows_key, shows_value] = format.shows();
         let mut read = |part, name: &str, bytes: Option<&[u8]>| {
             let framed = Framed::find(part, bytes?, record.headers)?;
