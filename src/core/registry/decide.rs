@@ -104,7 +104,7 @@ impl Registry {
         if draft.state.memory_bytes() > proposal.memory_bytes_max.max(self.memory_bytes()) {
             let mib = proposal.memory_bytes_max >> 20;
             return Err(Refusal::Full(format!(
-                "The schemas would take more than their {mib} MiB of memory."
+                "The schemas would take more than their {mib} MiB of memory. Delete some for good, or raise memory.bytes."
             )));
         }
         Ok(draft.edits)

@@ -18,6 +18,9 @@ use ringlog_registry::{Proposal, Refusal, Step};
 use ringlog_share::call::{ShareReply, ShareRequest};
 use std::cell::{Cell, RefCell};
 
+/// However small a broker is, it can hold a few hundred schemas.
+const SCHEMAS_BYTES_MIN: usize = 1 << 20;
+
 /// The answers that tasks of this shard wait for, by the number of the request.
 #[derive(Default)]
 pub struct PendingAnswers {
@@ -120,7 +123,12 @@ impl NodeContext {
     pub fn schemas_memory_bytes_max(&self) -> usize {
         let own = self.conf().memory.schemas_bytes_max.min(self.pool(PoolKind::Schemas).limit());
         let cluster = self.view().read();
-        cluster.schema_limits().values().filter_map(|it| usize::try_from(*it).ok()).fold(own, usize::min)
+        cluster
+            .schema_limits()
+            .values()
+            .filter_map(|it| usize::try_from(*it).ok())
+            .fold(own, usize::min)
+            .max(SCHEMAS_BYTES_MIN)
     }
 
     pub fn work_memory(&self) -> WorkMemory {
