@@ -243,7 +243,7 @@ class Tests:
         before = Front.requests
         Front.answers.clear()
         shown = [it["value"] for it in messages("later")["messages"]]
-        assert len(shown) == 100 and all("timeout" in it["note"] and it["hex"] for it in shown), shown[0]
+        assert len(shown) == 100 and all("timed out" in it["note"] and it["hex"] for it in shown), shown[0]
         assert messages("later", value='"n"')["undecoded"] and messages("avro")["messages"][0]["value"]["decoded"]
         assert Front.requests - before <= 2
         Front.answers.set()
