@@ -126,8 +126,9 @@ fn for_http(Response { status, body, .. }: Response) -> ApiResponse {
 }
 
 impl Api for Service {
+    /// A cluster that is being restored would list too few schemas.
     fn has_started(&self) -> bool {
-        self.node.metadata().is_some()
+        self.node.metadata().is_some_and(|it| it.tier().status().restore_brokers == 0)
     }
 
     fn respond(self: Arc<Self>, request: ApiRequest) -> Pin<Box<dyn Future<Output = ApiResponse> + Send>> {
