@@ -73,7 +73,6 @@ enums! {
         3 Remove { subject, number },
         4 SetConfig { scope, config },
         5 SetMode { scope, mode },
-        6 Retire { key, guid },
         7 RaiseIdFloor(id),
         8 Displace { subject, version, above },
     }

@@ -1,7 +1,7 @@
 //! The active controller's decision about a proposal. It takes all steps or none.
 
 use crate::names::{Name, SchemaKey, context_of, qualify};
-use crate::schema::{Guid, Schema};
+use crate::schema::Schema;
 use crate::state::{Edit, Meaning, Mode, Registry, Version};
 use std::sync::Arc;
 
@@ -48,11 +48,6 @@ pub enum Step {
     SetMode {
         scope: Name,
         mode: Option<Mode>,
-    },
-    /// Keeps an ID that another registry has given and deleted from being given again.
-    Retire {
-        key: SchemaKey,
-        guid: Guid,
     },
     /// New IDs will lie above this one, in all contexts.
     RaiseIdFloor(i32),
@@ -146,11 +141,8 @@ impl Draft {
             Step::SetMode { scope, mode } if self.state.mode(&scope) != mode => {
                 self.edit(Edit::Mode { scope, mode });
             }
-            Step::Retire { key, guid } if self.state.meaning(&key).is_none() => {
-                self.edit(Edit::Retire { key, guid });
-            }
             Step::RaiseIdFloor(id) if id > self.state.id_floor() => self.edit(Edit::IdFloor(id)),
-            Step::SetConfig { .. } | Step::SetMode { .. } | Step::Retire { .. } | Step::RaiseIdFloor(_) => {}
+            Step::SetConfig { .. } | Step::SetMode { .. } | Step::RaiseIdFloor(_) => {}
         }
         Ok(())
     }
