@@ -33,7 +33,7 @@ pub struct Finding {
     pub severity: Severity,
     /// Confluent's name for the rule, if it has one.
     pub rule: String,
-    /// The field by its names, such as `Order.items.price`.
+    /// The path to the field, such as `Order.items.price`.
     pub field: String,
     /// The field's type in each schema, in a few words; `None` if that schema lacks the field.
     pub reader_type: Option<String>,

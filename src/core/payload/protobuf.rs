@@ -147,7 +147,7 @@ impl<'a> Walk<'a> {
         fault
     }
 
-    /// Reads to the end of the bytes, or of the group with that number.
+    /// Reads a message to the end of the bytes, or a group to its end tag.
     fn message(
         &mut self,
         message: &'a ProtobufMessage,

@@ -41,7 +41,7 @@ pub enum PartitionOp {
     /// Count records that have failed the topic's validation. The reply is `Described`.
     CountInvalid {
         records: u64,
-        /// What is wrong with one of them.
+        /// Why one of these records is invalid, for the log.
         example: Str,
     },
     /// Look up the offset for a timestamp, or for one of the special timestamps of ListOffsets (-1 to -6).

@@ -122,7 +122,7 @@ pub struct SchemaRegistry {
 enum Origin {
     /// A registry that is asked over HTTP, with a cache of its schemas.
     Servers(Registry, Box<dyn Servers>),
-    /// The cluster's own registry. The schemas are those of the last `for_reader`.
+    /// The cluster's own registry. Each call of `for_reader` takes its newest state.
     Own(NewestRegistry, OwnSchemas),
 }
 

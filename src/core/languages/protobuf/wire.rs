@@ -70,7 +70,7 @@ pub(super) mod number {
     pub(crate) const FIELD_JSON_NAME: i32 = 10;
 }
 
-/// Where a part of a descriptor has its options, and their type.
+/// The number of the `options` field in one kind of descriptor, and the message type of that field.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) number: i32,

@@ -116,7 +116,7 @@ pub(super) fn check(client: &mut RegistryClient, flags: &SchemaFile) -> Result<R
         client.call("POST", &format!("/compatibility/subjects/{subject}/{versions}{query}"), Some(&body))
     };
     let verdict: Verdict = match ask("versions") {
-        // Some registries can't check against all the versions that the level names.
+        // Some registries lack this endpoint, and can check only against one version.
         Err(Refusal { status: Some(404 | 405), .. }) => ask("versions/latest")?,
         other => other?,
     };
