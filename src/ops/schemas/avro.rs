@@ -1,6 +1,7 @@
-//! Avro as JSON for people. Unlike in Avro's own JSON encoding, a union is just its value, bytes are base64, and
-//! logical types are texts such as `"19.99"` and `"2026-01-31"`.
+//! Avro as JSON for people. Unlike in Avro's own JSON encoding, bytes are base64, logical types are texts such as `"19.99"`
+//! and `"2026-01-31"`, and a union names its branch only if its value alone would be taken for another one.
 
+use crate::avro_input::{branch_name, is_implied};
 use crate::child::{Failure, JsonText};
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::schema::{NamesRef, ResolvedSchema};
@@ -29,6 +30,9 @@ pub(crate) const NANOS: i64 = 1_000_000_000;
 /// A field keeps its default under this key, where the library doesn't check it.
 pub(crate) const DEFAULT_KEY: &str = "ringlog.default";
 
+/// Stands in for the empty namespace, to whose types the library can't refer from within another one.
+pub(crate) const NO_NAMESPACE: &str = "(none)";
+
 pub(crate) struct AvroSchema {
     pub(crate) root: &'static Schema,
     pub(crate) resolved: ResolvedSchema<'static>,
@@ -45,10 +49,11 @@ impl AvroSchema {
         let (mut fields, mut defined) = (Vec::new(), SortedSet::new());
         for (nth, (_, text)) in files.iter().enumerate() {
             let mut schema = serde_json::from_str(text)?;
-            simplify(&mut schema, "", &mut defined);
+            simplify(&mut schema, NO_NAMESPACE, &mut defined);
             fields.push(json!({ "name": format!("file{nth}"), "type": schema }));
         }
-        let all = json!({ "type": "record", "name": "RinglogFiles", "fields": fields });
+        let all =
+            json!({ "type": "record", "name": "RinglogFiles", "namespace": NO_NAMESPACE, "fields": fields });
         // The reader borrows the schema, and this process keeps both until it ends.
         let all: &Schema = Box::leak(Box::new(Schema::parse_str(&all.to_string())?));
         let Schema::Record(record) = all else { return Err("it isn't a record".into()) };
@@ -120,20 +125,33 @@ fn simplify(schema: &mut Json, namespace: &str, defined: &mut SortedSet<String>)
     let object = match schema {
         Json::Array(variants) => return variants.iter_mut().for_each(|it| simplify(it, namespace, defined)),
         Json::Object(object) => object,
+        // Like Java, a name that its namespace lacks means a type without a namespace.
+        Json::String(name)
+            if defined.contains(&format!("{NO_NAMESPACE}.{name}"))
+                && !defined.contains(&format!("{namespace}.{name}")) =>
+        {
+            return *name = format!("{NO_NAMESPACE}.{name}");
+        }
         _ => return,
     };
+    if let Some(keyword) = object.get_mut("type").filter(|it| *it == "error") {
+        *keyword = "record".into();
+    }
     let text = |key: &str| object.get(key).and_then(Json::as_str);
     let mut namespace = namespace.to_owned();
     if let (Some("record" | "enum" | "fixed"), Some(name)) = (text("type"), text("name")) {
         let (space, name) = name.rsplit_once('.').unwrap_or((text("namespace").unwrap_or(&namespace), name));
-        let full_name = if space.is_empty() { name.to_owned() } else { format!("{space}.{name}") };
+        let space = if space.is_empty() { NO_NAMESPACE } else { space };
+        let full_name = format!("{space}.{name}");
         namespace = space.to_owned();
         if !defined.insert(full_name.clone()) {
             return *schema = full_name.into();
         }
+        object.remove("namespace");
+        object.insert("name".to_owned(), full_name.into());
     }
     // The library would reject the whole record for a text that isn't a UUID.
-    if text("type") == Some("string") {
+    if object.get("type").is_some_and(|it| it == "string") {
         object.remove("logicalType");
     }
     object.retain(|key, _| !["default", "aliases", "doc"].contains(&key.as_str()));
@@ -156,6 +174,18 @@ struct Typed<'a> {
     names: &'a NamesRef<'a>,
 }
 
+impl Typed<'_> {
+    /// The JSON with zeros for the values of its members, so that an object that may pass for a duration does.
+    fn outline(&self) -> serde_json::Result<Json> {
+        Ok(match self.value {
+            Value::Record(fields) => fields.iter().map(|(name, _)| (name, 0)).collect(),
+            Value::Map(entries) => entries.keys().map(|key| (key, 0)).collect(),
+            Value::Array(_) => Json::Array(Vec::new()),
+            _ => serde_json::from_str(&serde_json::to_string(self)?)?,
+        })
+    }
+}
+
 impl Serialize for Typed<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let typed = |value, schema| Typed { value, schema, names: self.names };
@@ -165,7 +195,15 @@ impl Serialize for Typed<'_> {
                 typed(value, self.names.get(name).ok_or_else(mismatch)?).serialize(out)
             }
             (Value::Union(index, value), Schema::Union(union)) => {
-                typed(value, union.variants().get(*index as usize).ok_or_else(mismatch)?).serialize(out)
+                let (branches, index) = (union.variants(), *index as usize);
+                let inner = typed(value, branches.get(index).ok_or_else(mismatch)?);
+                let is_optional = matches!(branches, [_] | [Schema::Null, _] | [_, Schema::Null]);
+                if is_optional && !matches!(**value, Value::Record(_) | Value::Map(_))
+                    || is_implied(self.names, branches, index, &inner.outline().map_err(S::Error::custom)?)
+                {
+                    return inner.serialize(out);
+                }
+                out.collect_map([(branch_name(inner.schema), inner)])
             }
             (Value::Record(values), Schema::Record(record)) => {
                 let mut map = out.serialize_map(None)?;

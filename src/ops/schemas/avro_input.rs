@@ -1,7 +1,9 @@
 //! Writes Avro from the JSON that `avro` makes. Fields with a default may be left out, times may be numbers, and a union's value
 //! may be wrapped as in Avro's own JSON encoding.
 
-use crate::avro::{AvroSchema, DAY_SECONDS, DEFAULT_KEY, MICROS, MILLIS, NANOS, PLAIN_SCALE_MAX};
+use crate::avro::{
+    AvroSchema, DAY_SECONDS, DEFAULT_KEY, MICROS, MILLIS, NANOS, NO_NAMESPACE, PLAIN_SCALE_MAX,
+};
 use apache_avro::schema::{
     DecimalSchema, InnerDecimalSchema, NamesRef, RecordSchema, SchemaKind, UuidSchema,
 };
@@ -10,11 +12,18 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::prost::encoding::encode_varint;
 use prost_reflect::prost_types::Timestamp;
+use ringlog_base::Order as _;
 use ringlog_payload::Misfit;
 use serde_json::{Map, Value as Json};
+use std::cell::Cell;
 
 /// Defaults may refer to their own record.
 const DEPTH_MAX: usize = 300;
+
+/// Defaults inside of defaults, and trying the branches of nested unions, could take exponential time. So the number of values
+/// that are tried is limited to this, and `STEPS_PER_BYTE` more for each byte of the JSON.
+const STEPS_MIN: usize = 100_000;
+const STEPS_PER_BYTE: usize = 32;
 
 #[derive(Clone, Copy)]
 struct Writer<'a> {
@@ -22,21 +31,49 @@ struct Writer<'a> {
     /// In a default, each character of a text is a byte.
     is_default: bool,
     depth: usize,
+    steps_left: &'a Cell<usize>,
 }
 
 impl AvroSchema {
     pub(crate) fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Misfit> {
+        let steps_left = &Cell::new(STEPS_MIN + STEPS_PER_BYTE * json.len());
         let json = &serde_json::from_slice(json).map_err(|why| misfit(&why.to_string()))?;
-        let writer = Writer { names: self.resolved.get_names(), is_default: false, depth: 0 };
-        match self.root {
+        let writer = Writer { names: self.resolved.get_names(), is_default: false, depth: 0, steps_left };
+        let written = match self.root {
             // Confluent's serializers write these without a length.
             Schema::Bytes => writer.bytes(json).ok_or_else(|| expected(self.root)),
             _ => writer.value(self.root, json),
+        };
+        if steps_left.get() == 0 {
+            return Err(misfit(
+                "too many defaults or branches have to be tried; name the types of its unions",
+            ));
         }
+        written
     }
 }
 
-fn misfit(cause: &str) -> Misfit {
+/// Whether `encode` takes this branch of a union if the JSON doesn't name it.
+pub(crate) fn is_implied(names: &NamesRef, branches: &[Schema], branch: usize, json: &Json) -> bool {
+    let writer = Writer { names, is_default: false, depth: 0, steps_left: &Cell::new(0) };
+    match writer.candidates(branches, json)[..] {
+        _ if writer.named_branch(branches, json).is_some() => false,
+        [(Rank::Record, _), (Rank::Record, _), ..] | [] => false,
+        [(_, first), ..] => first == branch,
+    }
+}
+
+/// How well a branch of a union suits some JSON, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// A record with just these fields.
+    Record,
+    /// Another type whose value would be printed as this JSON.
+    Printed,
+    Accepted,
+}
+
+pub(crate) fn misfit(cause: &str) -> Misfit {
     Misfit { field: String::new(), cause: cause.to_owned() }
 }
 
@@ -47,10 +84,30 @@ fn within(name: impl ToString, Misfit { field, cause }: Misfit) -> Misfit {
     }
 }
 
+/// The name of a union's branch in Avro's own JSON encoding, which knows no logical types.
+pub(crate) fn branch_name(schema: &Schema) -> String {
+    match schema {
+        Schema::Date | Schema::TimeMillis => "int".to_owned(),
+        Schema::TimeMicros
+        | Schema::TimestampMillis
+        | Schema::TimestampMicros
+        | Schema::TimestampNanos
+        | Schema::LocalTimestampMillis
+        | Schema::LocalTimestampMicros
+        | Schema::LocalTimestampNanos => "long".to_owned(),
+        Schema::Decimal(_) | Schema::BigDecimal | Schema::Uuid(_) if schema.name().is_none() => {
+            "bytes".to_owned()
+        }
+        _ => type_name(schema),
+    }
+}
+
 fn type_name(schema: &Schema) -> String {
-    schema
-        .name()
-        .map_or_else(|| format!("{:?}", SchemaKind::from(schema)).to_lowercase(), |name| name.fullname(None))
+    match schema.name() {
+        Some(name) if name.namespace() == Some(NO_NAMESPACE) => name.name().to_owned(),
+        Some(name) => name.fullname(None),
+        None => format!("{:?}", SchemaKind::from(schema)).to_lowercase(),
+    }
 }
 
 fn expected(schema: &Schema) -> Misfit {
@@ -86,11 +143,14 @@ impl<'a> Writer<'a> {
 
     fn value(mut self, schema: &'a Schema, json: &Json) -> Result<Vec<u8>, Misfit> {
         self.depth += 1;
+        self.steps_left.update(|it| it.saturating_sub(1));
         let block = |count: usize, items: Vec<Vec<u8>>| {
             if count == 0 { vec![0] } else { [long(count as i64), items.concat(), vec![0]].concat() }
         };
         match (self.resolved(schema), json) {
-            _ if self.depth > DEPTH_MAX => Err(misfit("it is nested too deeply")),
+            _ if self.depth > DEPTH_MAX || self.steps_left.get() == 0 => {
+                Err(misfit("it is nested too deeply"))
+            }
             (Schema::Record(record), Json::Object(object)) => self.record(record, object),
             (Schema::Array(array), Json::Array(items)) => {
                 let all = items
@@ -129,42 +189,70 @@ impl<'a> Writer<'a> {
         Ok(out)
     }
 
-    /// Takes the first branch that would be printed as this JSON, or else the first that fits. `None` if no branch comes close.
+    /// Takes the branch that the JSON names, or else the first candidate that fits. `None` if no branch comes close.
     fn union(self, branches: &'a [Schema], json: &Json) -> Option<Result<Vec<u8>, Misfit>> {
-        let branches = Vec::from_iter((0..).zip(branches.iter().map(|it| self.resolved(it))));
-        let write = |index, schema, json| self.value(schema, json).map(|bytes| [long(index), bytes].concat());
-        let (mut fitting, mut misfits) = (Vec::new(), Vec::new());
-        for &(index, schema) in &branches {
-            match write(index, schema, json) {
-                Ok(bytes) => fitting.push((schema, bytes)),
-                Err(why) if *schema != Schema::Null => misfits.push(why),
-                Err(_) => {}
+        let write =
+            |index: usize, json| Ok([long(index as i64), self.value(&branches[index], json)?].concat());
+        if let Some((index, inner)) = self.named_branch(branches, json) {
+            return Some(write(index, inner));
+        }
+        let candidates = self.candidates(branches, json);
+        let mut misfits: Vec<Misfit> = Vec::new();
+        for (nth, &(rank, index)) in candidates.iter().enumerate() {
+            let bytes = match write(index, json) {
+                Ok(bytes) => bytes,
+                Err(why) => {
+                    misfits.push(why);
+                    continue;
+                }
+            };
+            let is_record = |index: usize| matches!(self.resolved(&branches[index]), Schema::Record(_));
+            if !self.is_default
+                && is_record(index)
+                && let Some(&(_, other)) = candidates[nth + 1..]
+                    .iter()
+                    .find(|it| it.0 == rank && is_record(it.1) && write(it.1, json).is_ok())
+            {
+                let [one, other] = [index, other].map(|it| type_name(&branches[it]));
+                let cause = format!("it fits {one} and {other}; write {{\"{one}\": ...}} to choose");
+                return Some(Err(misfit(&cause)));
             }
-        }
-        if !self.is_default && fitting.iter().any(|(schema, _)| is_printed_as(schema, json)) {
-            fitting.retain(|(schema, _)| is_printed_as(schema, json));
-        }
-        if let ([(one @ Schema::Record(_), _), (other @ Schema::Record(_), _), ..], false) =
-            (&fitting[..], self.is_default)
-        {
-            let (one, other) = (type_name(one), type_name(other));
-            return Some(Err(misfit(&format!(
-                "it fits {one} and {other}; write {{\"{one}\": ...}} to choose"
-            ))));
-        }
-        if let Some((_, bytes)) = fitting.into_iter().next() {
             return Some(Ok(bytes));
         }
-        if let Some((name, inner)) =
-            json.as_object().filter(|it| it.len() == 1).and_then(|it| it.iter().next())
-            && let Some(&(index, schema)) = branches.iter().find(|(_, it)| type_name(it) == *name)
-        {
-            return Some(write(index, schema, inner));
-        }
-        if misfits.len() > 1 {
-            misfits.retain(|it| !it.field.is_empty());
+        // A value that may only be null or of one type gets that type's explanation.
+        let mut others = (0..branches.len()).filter(|it| branches[*it] != Schema::Null);
+        if let (true, Some(only), None) = (misfits.is_empty(), others.next(), others.next()) {
+            return Some(write(only, json));
         }
         misfits.into_iter().rev().max_by_key(|it| it.field.matches('.').count()).map(Err)
+    }
+
+    /// Reads `{"type": value}`.
+    fn named_branch<'j>(self, branches: &[Schema], json: &'j Json) -> Option<(usize, &'j Json)> {
+        let (name, inner) = json.as_object().filter(|it| it.len() == 1 && !self.is_default)?.iter().next()?;
+        Some((branches.iter().position(|it| branch_name(it) == *name)?, inner))
+    }
+
+    /// The branches that may fit, the best first. A default belongs to the first that fits.
+    fn candidates(self, branches: &'a [Schema], json: &Json) -> Vec<(Rank, usize)> {
+        let rank = |schema| match (self.resolved(schema), json) {
+            (Schema::Record(record), Json::Object(object)) => {
+                let is_exact = object.len() == record.fields.len()
+                    && object.keys().all(|it| record.lookup.contains_key(it));
+                Some(if is_exact { Rank::Record } else { Rank::Accepted })
+            }
+            (Schema::Map(_), Json::Object(_)) | (Schema::Array(_), Json::Array(_)) => Some(Rank::Printed),
+            (schema, _) => {
+                self.scalar(schema, json)?;
+                Some(if is_printed_as(schema, json) { Rank::Printed } else { Rank::Accepted })
+            }
+        };
+        let mut found =
+            Vec::from_iter(branches.iter().enumerate().filter_map(|(at, it)| Some((rank(it)?, at))));
+        if !self.is_default {
+            found.order();
+        }
+        found
     }
 
     fn bytes(self, json: &Json) -> Option<Vec<u8>> {
@@ -221,7 +309,8 @@ impl<'a> Writer<'a> {
             Schema::LocalTimestampNanos => time("", "Z", NANOS).map(long),
             Schema::Duration(_) => {
                 let part = |name: &str| Some(u32::try_from(json[name].as_u64()?).ok()?.to_le_bytes());
-                Some([part("months")?, part("days")?, part("millis")?].concat())
+                let parts = [part("months")?, part("days")?, part("millis")?];
+                (json.as_object()?.len() == parts.len()).then(|| parts.concat())
             }
             Schema::Record(_) | Schema::Array(_) | Schema::Map(_) | Schema::Union(_) | Schema::Ref { .. } => {
                 None
@@ -230,10 +319,9 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Whether a value that fits this type would be printed as the same JSON.
+/// Whether a value that fits this scalar type would be printed as the same JSON.
 fn is_printed_as(schema: &Schema, json: &Json) -> bool {
     match schema {
-        Schema::Record(record) => json.as_object().is_some_and(|it| it.len() == record.fields.len()),
         Schema::Float => {
             json.is_f64() && float(json).and_then(|it| it.to_string().parse().ok()) == json.as_f64()
         }

@@ -2,9 +2,12 @@
 
 use crate::MessageType;
 use crate::avro::AvroSchema;
+use crate::avro_input::long;
 use crate::child::JsonText;
 use crate::protobuf::ProtobufSchema;
+use ringlog_base::random::Random;
 use ringlog_payload::Misfit;
+use ringlog_seeds::Seeds;
 use serde_json::{Value, json};
 
 /// What `consume` prints of the record that the JSON becomes, or the misfit.
@@ -80,7 +83,7 @@ fn avro_fills_in_defaults_and_names_the_field_that_is_wrong() {
     for (json, expected) in [
         (
             r#"{"next":null,"events":[{"shop.Sent":{"id":1}}]}"#,
-            r#"{"tag":"/w==","events":[{"id":1}],"next":null}"#,
+            r#"{"tag":"/w==","events":[{"shop.Sent":{"id":1}}],"next":null}"#,
         ),
         (r#"{"next":{"next":{}}}"#, "next.next.next: it is missing, and has no default"),
         (r#"{"nxt":null}"#, "nxt: the schema has no such field"),
@@ -93,6 +96,130 @@ fn avro_fills_in_defaults_and_names_the_field_that_is_wrong() {
     ] {
         assert_eq!(avro(&order, json), expected);
     }
+}
+
+#[test]
+fn a_union_names_its_branch_only_if_its_value_would_be_taken_for_another() {
+    let record =
+        |name, field| json!({ "type": "record", "name": name, "fields": [{ "name": field, "type": "int" }] });
+    let map = json!({ "type": "map", "values": "int" });
+    for (schema, texts) in [
+        (json!(["null", "int", "long"]), r#"null 1 {"long":1} 2147483648"#),
+        (json!(["bytes", "string"]), r#""YQ==" {"string":"YQ=="} "a""#),
+        (json!(["string", logical("int", "date")]), r#""2026-01-31" {"int":"2026-01-31"}"#),
+        (json!([record("A", "a"), record("B", "b")]), r#"{"a":1} {"b":1}"#),
+        (json!([map, record("A", "a")]), r#"{"a":1} {"map":{"a":1}} {"b":1} {}"#),
+        (json!(["null", map]), r#"{"a":1} {"map":{"map":1}}"#),
+    ] {
+        texts.split(' ').for_each(|text| assert_eq!(avro(&schema, text), text, "{schema}"));
+    }
+}
+
+/// Types that are printed alike, each with some payloads. A union takes one type of each group.
+fn similar_types(id: u64) -> Vec<Vec<(Value, Vec<Vec<u8>>)>> {
+    let sized = |bytes: &[u8]| [&long(bytes.len() as i64), bytes].concat();
+    let texts = ["", "A", "YWJj", "NaN", "1.28", "1970-01-02", "00:00:00.001", "1970-01-01T00:00:00Z"];
+    let texts = texts.map(|it| sized(it.as_bytes())).to_vec();
+    let ints = [0, 1, -1, i32::MAX.into()].map(long).to_vec();
+    let longs = [0, 1, 1 << 40, i64::MIN].map(long).to_vec();
+    let bytes = [&b"abc"[..], &[0, 0x80]].map(sized).to_vec();
+    let floats = [0.1, 1.0, -0.0, 3e38, f32::NAN];
+    let doubles = floats.map(f64::from).into_iter().chain([0.1, 1e300]);
+    let named = |mut schema: Value, name| {
+        schema["name"] = format!("{name}{id}").into();
+        schema
+    };
+    let decimal = json!({ "type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2 });
+    let times = ["time-micros", "timestamp-millis", "local-timestamp-nanos", "none"];
+    vec![
+        vec![(json!("null"), vec![vec![]])],
+        vec![(json!("boolean"), vec![vec![0], vec![1]])],
+        ["date", "time-millis", "none"].map(|it| (logical("int", it), ints.clone())).into(),
+        times.map(|it| (logical("long", it), longs.clone())).into(),
+        vec![(json!("float"), floats.map(|it| it.to_le_bytes().into()).into())],
+        vec![(json!("double"), doubles.map(|it| it.to_le_bytes().into()).collect())],
+        vec![(json!("string"), texts.clone()), (logical("string", "uuid"), texts)],
+        vec![(json!("bytes"), bytes.clone()), (decimal, bytes)],
+        vec![(named(json!({ "type": "enum", "symbols": ["A", "NaN"] }), "E"), vec![vec![0], vec![2]])],
+        vec![(named(json!({ "type": "enum", "symbols": ["YWJj", "A"] }), "N"), vec![vec![0], vec![2]])],
+        vec![(named(json!({ "type": "fixed", "size": 3 }), "F"), vec![b"abc".into()])],
+        vec![(named(logical("fixed", "decimal"), "D"), vec![[&[0; 11][..], &[0x80]].concat()])],
+        vec![(named(logical("fixed", "duration"), "P"), vec![vec![0; 12]])],
+    ]
+}
+
+/// A union and a payload of it.
+fn random_union(random: &mut Random, depth: u64) -> (Value, Vec<u8>) {
+    // A map is printed in the order of its keys.
+    const KEYS: [&[&str]; 5] = [&[], &["a"], &["int"], &["map"], &["days", "millis", "months"]];
+    let mut branches = Vec::new();
+    for mut group in similar_types(random.next_u64()) {
+        let (schema, mut payloads) = group.swap_remove(random.below(group.len() as u64) as usize);
+        if random.chance(30) {
+            branches.push((schema, payloads.swap_remove(random.below(payloads.len() as u64) as usize)));
+        }
+    }
+    for kind in ["array", "map", "record", "record"] {
+        if depth == 0 || random.chance(40) {
+            continue;
+        }
+        let keys = KEYS[random.below(KEYS.len() as u64) as usize];
+        let (inner, payload) = random_union(random, depth - 1);
+        let block = |items: Vec<u8>| {
+            if keys.is_empty() { vec![0] } else { [long(keys.len() as i64), items, vec![0]].concat() }
+        };
+        let entry = |key: &&str| [&long(key.len() as i64), key.as_bytes(), &payload].concat();
+        let field = |key: &&str| json!({ "name": key, "type": inner });
+        branches.push(match kind {
+            "array" => (json!({ "type": kind, "items": inner }), block(payload.repeat(keys.len()))),
+            "map" => (json!({ "type": kind, "values": inner }), block(keys.iter().flat_map(entry).collect())),
+            _ => {
+                let (name, fields) =
+                    (format!("R{}", random.next_u64()), Value::from_iter(keys.iter().map(field)));
+                (json!({ "type": kind, "name": name, "fields": fields }), payload.repeat(keys.len()))
+            }
+        });
+    }
+    if branches.is_empty() {
+        return (json!(["int"]), vec![0, 2]);
+    }
+    for last in 1..branches.len() {
+        branches.swap(last, random.below(last as u64 + 1) as usize);
+    }
+    let chosen = random.below(branches.len() as u64) as usize;
+    let payload = [&long(chosen as i64)[..], &branches[chosen].1].concat();
+    (branches.into_iter().map(|(schema, _)| schema).collect(), payload)
+}
+
+#[test]
+fn a_printed_union_becomes_the_same_bytes_again() {
+    let outcomes = Seeds::new(200, 10_000).run(|seed| {
+        let (text, payload) = random_union(&mut Random::new(seed), seed % 3);
+        let schema = AvroSchema::new(&[(String::new(), text.to_string())]).unwrap();
+        let json = shown(Ok(payload.clone()), |bytes, out| schema.decode(bytes, out).unwrap());
+        assert_eq!(schema.encode(json.as_bytes()), Ok(payload), "{json} of {text}");
+        json.starts_with('{')
+    });
+    outcomes.assert_kinds(2);
+}
+
+#[test]
+fn nested_unions_that_fit_no_branch_are_refused_without_trying_all() {
+    let inner =
+        json!({ "type": "record", "name": "B", "fields": [{ "name": "v", "type": ["null", "A", "B"] }] });
+    let schema =
+        json!({ "type": "record", "name": "A", "fields": [{ "name": "v", "type": ["null", "A", inner] }] });
+    let json = format!("{}1{}", r#"{"v":"#.repeat(60), "}".repeat(60));
+    assert!(avro(&schema, &json).ends_with("name the types of its unions"));
+}
+
+#[test]
+fn avro_has_errors_and_types_without_a_namespace_inside_of_one() {
+    let plain = json!({ "type": "enum", "name": "E", "namespace": "", "symbols": ["A"] });
+    let fields =
+        json!([{ "name": "a", "type": plain }, { "name": "b", "type": "E" }, { "name": "c", "type": plain }]);
+    let json = r#"{"a":"A","b":"A","c":"A"}"#;
+    assert_eq!(avro(&json!({ "type": "error", "name": "shop.Fault", "fields": fields }), json), json);
 }
 
 #[test]
