@@ -1,7 +1,7 @@
 //! What a broker asks its confined process.
 
 use crate::language::{Finding, Form, Language, Severity, Source};
-use crate::{Avro, JsonSchema, Protobuf};
+use crate::{Avro, JsonSchema, Protobuf, SCHEMA_BYTES_MAX};
 use ringlog_registry::SchemaType;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,14 @@ fn answer_in<L: Language>(question: Question) -> Result<Answer, String> {
     match question {
         Question::Print { source, is_new, forms } => {
             let schema = L::parse(&source, is_new)?;
-            Ok(Answer::Printed(forms.into_iter().map(|form| schema.print(form)).collect()))
+            let print = |form| {
+                let text = schema.print(form);
+                if matches!(form, Form::Stored | Form::Normalized) {
+                    check_size(&source, &text)?;
+                }
+                Ok(text)
+            };
+            forms.into_iter().map(print).collect::<Result<_, _>>().map(Answer::Printed)
         }
         Question::Compare { new, old, backward, forward } => {
             let new = L::parse(&new, false)?;
@@ -59,4 +66,16 @@ fn answer_in<L: Language>(question: Question) -> Result<Answer, String> {
             Ok(Answer::Compared { backward, forward })
         }
     }
+}
+
+/// The printed text may be longer than the given one. If it were stored beyond the limit, nothing could use it.
+fn check_size(source: &Source, printed: &str) -> Result<(), String> {
+    let references = source.files.iter().rev().skip(1).map(|(name, text)| name.len() + text.len());
+    if references.sum::<usize>() + printed.len() > SCHEMA_BYTES_MAX {
+        let mib = SCHEMA_BYTES_MAX >> 20;
+        return Err(format!(
+            "As the registry prints it, it is larger than {mib} MiB, with all that it refers to."
+        ));
+    }
+    Ok(())
 }

@@ -221,6 +221,7 @@ impl Parser<'_> {
         while self.has_more(items.is_empty(), b']')? {
             items.push(self.value(depth)?);
         }
+        items.shrink_to_fit();
         Ok(Tree::Array(items))
     }
 
@@ -248,6 +249,7 @@ impl Parser<'_> {
             }
             entries.push((key, value));
         }
+        entries.shrink_to_fit();
         Ok(Tree::Object(entries))
     }
 

@@ -20,14 +20,20 @@ pub struct ProtobufShape {
 }
 
 /// The positions in `ProtobufShape::messages` that a message index chooses from. A map's entry is `None`, because no record has
-/// that type. Serializers and deserializers count in one of two ways.
+/// that type. Serializers count in one of three ways.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProtobufNested {
-    /// With the hidden messages of maps and groups.
-    pub compiled: Vec<Option<u32>>,
-    /// Only the messages of the text.
+    /// Only the messages of the text, as in Java.
     pub written: Vec<Option<u32>>,
+    /// With the hidden messages of maps and groups, as in Python and Go.
+    pub compiled: Vec<Option<u32>>,
+    /// With groups, but without the entries of maps even if the text has them, as in JavaScript.
+    pub without_entries: Vec<Option<u32>>,
 }
+
+type Counting = fn(&ProtobufNested) -> &Vec<Option<u32>>;
+
+const COUNTINGS: [Counting; 3] = [|it| &it.written, |it| &it.compiled, |it| &it.without_entries];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProtobufMessage {
@@ -64,7 +70,7 @@ pub enum ProtobufKind {
 static UNKNOWN: ProtobufMessage = ProtobufMessage {
     fields: Vec::new(),
     required: 0,
-    nested: ProtobufNested { compiled: Vec::new(), written: Vec::new() },
+    nested: ProtobufNested { written: Vec::new(), compiled: Vec::new(), without_entries: Vec::new() },
 };
 
 impl ProtobufShape {
@@ -77,17 +83,12 @@ impl ProtobufShape {
     /// The first fault. A payload without indexes, as KafkaJS writes it, doesn't fit: no deserializer of Confluent's reads it.
     pub fn check(&self, indexes: &[u8], payload: &[u8]) -> Result<(), Misfit> {
         let fits = |(position, body)| Walk { shape: self, trail: None }.record(position, body).is_ok();
-        let compiled = self.follow(|it| &it.compiled, indexes, payload);
-        if compiled.is_some_and(fits) {
+        if self.candidates(indexes, payload).any(fits) {
             return Ok(());
         }
-        let written = self.follow(|it| &it.written, indexes, payload);
-        if written.is_some_and(|it| compiled.is_none_or(|other| other.0 != it.0) && fits(it)) {
-            return Ok(());
-        }
-        let is_bare = indexes.is_empty() && self.follow(|it| &it.written, &[0], payload).is_some_and(fits);
+        let is_bare = indexes.is_empty() && self.candidates(&[0], payload).any(fits);
         let mut walk = Walk { shape: self, trail: Some(Vec::new()) };
-        let cause = match compiled.or(written) {
+        let cause = match self.candidates(indexes, payload).next() {
             _ if is_bare => {
                 "the message indexes after the schema's ID are missing, as in records from KafkaJS"
             }
@@ -98,14 +99,20 @@ impl ProtobufShape {
         Err(Misfit { field: names.join("."), cause: cause.to_owned() })
     }
 
+    /// The types that the message indexes may name, each once and with the message's bytes. They are positions in `messages`.
+    #[inline]
+    pub fn candidates<'a>(&self, indexes: &[u8], payload: &'a [u8]) -> impl Iterator<Item = (u32, &'a [u8])> {
+        let mut found = [None; COUNTINGS.len()];
+        (0..COUNTINGS.len()).filter_map(move |way| {
+            let (position, body) = self.follow(COUNTINGS[way], indexes, payload)?;
+            found[way] = Some(position);
+            (!found[..way].contains(&Some(position))).then_some((position, body))
+        })
+    }
+
     /// Reads the number of indexes, and then the position of the type in the file and in each enclosing type. No indexes mean
-    /// the first type of the file. Returns the type's position in `messages`, and the message's bytes.
-    fn follow<'a>(
-        &self,
-        choices: fn(&ProtobufNested) -> &Vec<Option<u32>>,
-        indexes: &[u8],
-        payload: &'a [u8],
-    ) -> Option<(u32, &'a [u8])> {
+    /// the first type of the file.
+    fn follow<'a>(&self, choices: Counting, indexes: &[u8], payload: &'a [u8]) -> Option<(u32, &'a [u8])> {
         let mut bytes = if indexes.is_empty() { payload } else { indexes };
         // The numbers are zigzag encoded, so an odd one is negative.
         let mut next =

@@ -30,7 +30,7 @@ impl MessageType {
 }
 
 /// Reads Protobuf's message indexes, which follow their number. No indexes mean the first type of the file.
-pub(crate) fn read_indexes(bytes: &mut &[u8]) -> Option<Vec<usize>> {
+fn read_indexes(bytes: &mut &[u8]) -> Option<Vec<usize>> {
     let mut next = || {
         let (digits, rest) = bytes.split_at(bytes.iter().take(5).position(|it| *it < 0x80)? + 1);
         *bytes = rest;

@@ -223,6 +223,36 @@ fn avro_has_errors_and_types_without_a_namespace_inside_of_one() {
 }
 
 #[test]
+fn a_message_beside_a_map_is_found_however_its_writer_counts() {
+    let text = "syntax = 'proto3'; message M { repeated MEntry m = 1;
+        message MEntry { option map_entry = true; bool key = 1; bool value = 2; }
+        message A { string a = 1; } message B { bool b = 2; } }";
+    let schema = ProtobufSchema::new(&[(String::new(), text.to_owned())]).unwrap();
+    let (a, b) = ((r#"{"a":"x"}"#, &b"\x0a\x01x"[..]), (r#"{"b":true}"#, &b"\x10\x01"[..]));
+    for (index, (json, body)) in [(0, a), (1, a), (1, b), (2, b)] {
+        let payload = [&[4, 0, 2 * index], body].concat();
+        let mut printed = JsonText::default();
+        assert_eq!(schema.decode(&[], &payload, &mut printed).unwrap(), None);
+        assert_eq!(printed.0, json.as_bytes());
+        let message = MessageType::Indexes(vec![0, index.into()]);
+        assert_eq!(schema.encode(Some(message), json.as_bytes(), true), Ok(payload));
+    }
+    let note = schema.decode(&[4, 0, 2], b"", &mut JsonText::default()).unwrap().unwrap();
+    assert!(note.starts_with("It is shown as M.A, but may be M.B"), "{note}");
+}
+
+#[test]
+fn a_named_message_gets_the_indexes_of_the_text() {
+    let text = "syntax = 'proto3'; message M { map<bool, bool> m = 1; message A {} message B {} }";
+    let schema = ProtobufSchema::new(&[(String::new(), text.to_owned())]).unwrap();
+    let encode = |name: &str| schema.encode(Some(MessageType::Name(name.to_owned())), b"{}", true).ok();
+    assert_eq!(
+        ["M.A", "M.B", "M.MEntry", "google.protobuf.Empty"].map(encode),
+        [Some(vec![4, 0, 0]), Some(vec![4, 0, 2]), None, None]
+    );
+}
+
+#[test]
 fn protobuf_finds_its_message_and_names_the_field_that_is_wrong() {
     let text = "package shop; import 'google/protobuf/any.proto';
         message Order { repeated Item items = 1; optional google.protobuf.Any more = 2; message Item { required int64 unit_price = 1; } }";
@@ -237,6 +267,7 @@ fn protobuf_finds_its_message_and_names_the_field_that_is_wrong() {
     assert_eq!(shown(&order), order);
     assert!(shown(r#"{"items":[{"unitPrice":true}]}"#).starts_with("items[0].unitPrice: invalid type"));
     assert_eq!(shown(r#"{"items":[{}]}"#), ": the field shop.Order.Item.unit_price is required");
+    assert!(shown("{} {}").starts_with(": trailing characters"));
     for message in [MessageType::Name("Order.Item".to_owned()), MessageType::Indexes(vec![0, 0])] {
         assert_eq!(schema.encode(Some(message), br#"{"unit_price":1}"#, true), Ok(vec![4, 0, 0, 8, 1]));
     }

@@ -1,14 +1,14 @@
 //! Protobuf as its standard JSON, but with the field names of the schema, and with the fields that have their default.
 
 use crate::child::{Failure, JsonText};
-use crate::encoder::read_indexes;
 use prost_reflect::prost::Message as _;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage as _, SerializeOptions,
     Value,
 };
-use ringlog_base::SortedSet;
+use ringlog_base::{Order as _, SortedSet};
 use ringlog_languages::{Language as _, Protobuf, Source};
+use ringlog_payload::ProtobufShape;
 use ringlog_registry::SchemaType;
 
 /// Stands in for the content of an `Any` whose type the schema doesn't have, which would otherwise fail the record.
@@ -19,7 +19,13 @@ const UNKNOWN_TYPE_FILE: &str =
 /// Limits the recursion of `prepare`.
 const DEPTH_MAX: usize = 100;
 
-pub(crate) struct ProtobufSchema(pub(crate) FileDescriptor);
+pub(crate) struct ProtobufSchema {
+    pub(crate) file: FileDescriptor,
+    /// Knows what message indexes mean.
+    shape: ProtobufShape,
+    /// The file's own messages, in the order of the shape.
+    messages: Vec<MessageDescriptor>,
+}
 
 impl ProtobufSchema {
     pub(crate) fn new(files: &[(String, String)]) -> Result<Self, Failure> {
@@ -32,44 +38,58 @@ impl ProtobufSchema {
                 pool.decode_file_descriptor_proto(&descriptor[..])?;
             }
         }
-        Ok(ProtobufSchema(pool.get_file_by_name(Protobuf::OWN_FILE).ok_or("it is empty")?))
+        let messages = schema.message_names().into_iter().map(|name| pool.get_message_by_name(name));
+        Ok(ProtobufSchema {
+            file: pool.get_file_by_name(Protobuf::OWN_FILE).ok_or("it is empty")?,
+            shape: schema.shape(),
+            messages: messages.collect::<Option<_>>().ok_or("a message is missing")?,
+        })
     }
 
-    /// Returns a note if the message has fields that the schema lacks.
-    pub(crate) fn decode<'a>(
+    /// Returns a note if the message has fields that the schema lacks, or may be of another type.
+    pub(crate) fn decode(
         &self,
-        mut indexes: &'a [u8],
-        mut payload: &'a [u8],
+        indexes: &[u8],
+        payload: &[u8],
         json: &mut JsonText,
     ) -> Result<Option<String>, Failure> {
-        let indexes = read_indexes(if indexes.is_empty() { &mut payload } else { &mut indexes });
-        let descriptor =
-            indexes.and_then(|it| self.message_type(&it)).ok_or("they name no message type of it")?;
-        let mut message = DynamicMessage::decode(descriptor, payload)?;
-        // Many byte strings are valid Protobuf, so this is the best sign that the bytes are something else.
-        if message.unknown_fields().next().is_some() && message.fields().next().is_none() {
-            return Err(format!("they have no field of {}", message.descriptor().full_name()).into());
-        }
-        let mut unknown = SortedSet::new();
-        prepare(&mut message, 0, &mut unknown)?;
+        let mut readings = Vec::from_iter(self.candidates(indexes, payload).map(|(it, body)| read(it, body)));
+        readings.order_by_key(|it| it.as_ref().map_or(usize::MAX, |(_, unknown)| unknown.len()));
+        let mut readings = readings.into_iter();
+        let (message, unknown) = readings.next().ok_or("they name no message type of it")??;
         let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
         message.serialize_with_options(&mut serde_json::Serializer::new(json), &options)?;
-        let unknown: Vec<String> = unknown.into_iter().collect();
-        Ok((!unknown.is_empty())
-            .then(|| format!("The schema lacks fields, which aren't shown: {}", unknown.join(", "))))
+        if !unknown.is_empty() {
+            let unknown = Vec::from_iter(unknown).join(", ");
+            return Ok(Some(format!("The schema lacks fields, which aren't shown: {unknown}")));
+        }
+        Ok(readings.flatten().find(|(_, unknown)| unknown.is_empty()).map(|(other, _)| {
+            let [shown, other] = [message, other].map(|it| it.descriptor().full_name().to_owned());
+            format!("It is shown as {shown}, but may be {other}: serializers count messages beside maps differently")
+        }))
     }
 
-    pub(crate) fn message_type(&self, indexes: &[usize]) -> Option<MessageDescriptor> {
-        let (first, nested) = indexes.split_first()?;
-        nested.iter().try_fold(self.0.messages().nth(*first)?, |outer, index| nested_type(&outer, *index))
+    /// The types that the message indexes may name, each with the message's bytes.
+    pub(crate) fn candidates<'a>(
+        &self,
+        indexes: &[u8],
+        payload: &'a [u8],
+    ) -> impl Iterator<Item = (MessageDescriptor, &'a [u8])> {
+        let positions = self.shape.candidates(indexes, payload);
+        positions.filter_map(|(position, body)| Some((self.messages.get(position as usize)?.clone(), body)))
     }
 }
 
-/// A map field has a hidden nested type. Serializers that go by the compiled schema count it, and those that go by the
-/// text don't. A record never has that type.
-fn nested_type(outer: &MessageDescriptor, index: usize) -> Option<MessageDescriptor> {
-    let counted = outer.child_messages().nth(index).filter(|it| !it.is_map_entry());
-    counted.or_else(|| outer.child_messages().filter(|it| !it.is_map_entry()).nth(index))
+/// Returns the message, and its fields that the schema lacks.
+fn read(descriptor: MessageDescriptor, bytes: &[u8]) -> Result<(DynamicMessage, SortedSet<String>), Failure> {
+    let mut message = DynamicMessage::decode(descriptor, bytes)?;
+    // Many byte strings are valid Protobuf, so this is the best sign that the bytes are something else.
+    if message.unknown_fields().next().is_some() && message.fields().next().is_none() {
+        return Err(format!("they have no field of {}", message.descriptor().full_name()).into());
+    }
+    let mut unknown = SortedSet::new();
+    prepare(&mut message, 0, &mut unknown)?;
+    Ok((message, unknown))
 }
 
 /// Collects the fields that the schema lacks, and gives each `Any` a type that can be written as JSON.

@@ -1,12 +1,12 @@
 //! Writes Protobuf from its standard JSON, and from the JSON that `protobuf` makes.
 
-use crate::avro_input::long;
+use crate::avro_input::{long, misfit};
 use crate::child::Failure;
 use crate::encoder::MessageType;
 use crate::protobuf::{ProtobufSchema, UNKNOWN_TYPE, nested_messages};
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost_types::Any;
-use prost_reflect::{Cardinality, DynamicMessage, ReflectMessage as _};
+use prost_reflect::{Cardinality, DynamicMessage, MessageDescriptor, ReflectMessage as _};
 use ringlog_payload::Misfit;
 
 impl ProtobufSchema {
@@ -17,49 +17,57 @@ impl ProtobufSchema {
         json: &[u8],
         with_indexes: bool,
     ) -> Result<Vec<u8>, Misfit> {
-        let whole = |cause| Misfit { field: String::new(), cause };
-        let indexes = match wanted {
-            None => vec![0],
-            Some(MessageType::Indexes(indexes)) => indexes,
-            Some(MessageType::Name(name)) => {
-                self.indexes_of(&name).ok_or_else(|| whole(format!("the schema has no message {name}")))?
+        let (indexes, candidates) = match wanted.unwrap_or(MessageType::Indexes(vec![0])) {
+            MessageType::Indexes(positions) => {
+                let indexes = encoded(&positions);
+                let candidates = Vec::from_iter(self.candidates(&indexes, &[]).map(|(it, _)| it));
+                (indexes, candidates)
+            }
+            MessageType::Name(name) => {
+                let found = self.named(&name);
+                let (indexes, it) =
+                    found.ok_or_else(|| misfit(&format!("the schema has no message {name}")))?;
+                (indexes, vec![it])
             }
         };
-        let descriptor =
-            self.message_type(&indexes).ok_or_else(|| whole("the schema has no such message".to_owned()))?;
-        let (mut parser, mut track) =
-            (serde_json::Deserializer::from_slice(json), serde_path_to_error::Track::new());
-        let message = DynamicMessage::deserialize(
-            descriptor.clone(),
-            serde_path_to_error::Deserializer::new(&mut parser, &mut track),
-        );
-        let mut message = message.map_err(|why| {
-            let cause = why.to_string();
-            let cause = format!(
-                "{} (as the message {})",
-                cause.rsplit_once(" at line ").map_or(&*cause, |it| it.0),
-                descriptor.full_name()
-            );
-            Misfit { field: track.path().to_string().trim_matches('.').to_owned(), cause }
-        })?;
-        complete(&mut message).map_err(|why| whole(why.to_string()))?;
-        let prefix = match &indexes[..] {
-            _ if !with_indexes => Vec::new(),
-            [0] => vec![0],
-            _ => [indexes.len()].iter().chain(&indexes).flat_map(|it| long(*it as i64)).collect(),
-        };
-        Ok([prefix, message.encode_to_vec()].concat())
+        let mut attempts = candidates.iter().map(|descriptor| parse(descriptor, json));
+        let first = attempts.next().ok_or_else(|| misfit("the schema has no such message"))?;
+        let message = first.or_else(|why| attempts.flatten().next().ok_or(why))?;
+        Ok([if with_indexes { indexes } else { Vec::new() }, message.encode_to_vec()].concat())
     }
 
-    /// The name may lack the package.
-    fn indexes_of(&self, name: &str) -> Option<Vec<usize>> {
-        let find = |name: &str| {
-            self.0.parent_pool().get_message_by_name(name).filter(|it| it.parent_file() == self.0)
-        };
-        let found = find(&format!("{}.{name}", self.0.package_name())).or_else(|| find(name))?;
+    /// The name may lack the package. The indexes count like the text, as the deserializers for Java, Python and JavaScript do.
+    fn named(&self, name: &str) -> Option<(Vec<u8>, MessageDescriptor)> {
+        let find = |name: &str| self.file.parent_pool().get_message_by_name(name);
+        let found = find(&format!("{}.{name}", self.file.package_name())).or_else(|| find(name))?;
         // A path has the number of a descriptor's field before each position.
-        found.path().iter().skip(1).step_by(2).map(|it| usize::try_from(*it).ok()).collect()
+        let indexes = encoded(&Vec::from_iter(found.path().iter().skip(1).step_by(2).map(|it| *it as usize)));
+        // No indexes name a map's entry, or a message of another file.
+        let is_named = self.candidates(&indexes, &[]).next()?.0 == found;
+        is_named.then_some((indexes, found))
     }
+}
+
+fn encoded(indexes: &[usize]) -> Vec<u8> {
+    match indexes {
+        [0] => vec![0],
+        _ => [indexes.len()].iter().chain(indexes).flat_map(|it| long(*it as i64)).collect(),
+    }
+}
+
+fn parse(descriptor: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Misfit> {
+    let mut parser = serde_json::Deserializer::from_slice(json);
+    let mut track = serde_path_to_error::Track::new();
+    let tracked = serde_path_to_error::Deserializer::new(&mut parser, &mut track);
+    let mut message = DynamicMessage::deserialize(descriptor.clone(), tracked).map_err(|why| {
+        let cause = why.to_string();
+        let cause = cause.rsplit_once(" at line ").map_or(&*cause, |it| it.0);
+        let field = track.path().to_string().trim_matches('.').to_owned();
+        Misfit { field, cause: format!("{cause} (as the message {})", descriptor.full_name()) }
+    })?;
+    parser.end().map_err(|why| misfit(&why.to_string()))?;
+    complete(&mut message).map_err(|why| misfit(&why.to_string()))?;
+    Ok(message)
 }
 
 /// Checks the required fields, and gives back to each `Any` the content that a stand-in has held. JSON's parser limits the depth.

@@ -159,11 +159,14 @@ impl Linker<'_> {
         self.demand(!is_enum || !fields.list.is_empty(), this, "", "is an enum without values")?;
         let required = fields.list.iter().filter(|it| it.is_required()).count();
         self.demand(required <= ProtobufShape::REQUIRED_MAX, this, "", "has too many required fields")?;
-        for (position, field) in fields.list.iter().enumerate() {
-            let is_first = fields.by_name.get(&field.name) == Some(&position);
-            self.demand(is_first, this, &field.name, "is defined twice")?;
-            let is_first = is_enum || fields.by_number.get(&field.number) == Some(&position);
-            self.demand(is_first, this, &field.name, "has the number of another field")?;
+        let [name, number] = fields.repetitions();
+        if let Some(field) = name {
+            self.demand(false, this, &field.name, "is defined twice")?;
+        }
+        if let Some(field) = number {
+            self.demand(is_enum, this, &field.name, "has the number of another field")?;
+        }
+        for field in &fields.list {
             self.field(this, field, false)?;
         }
         for field in this.extends.iter().flat_map(|(_, fields)| fields) {

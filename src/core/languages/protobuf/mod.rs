@@ -7,7 +7,7 @@ mod link;
 mod model;
 mod option_bytes;
 mod options;
-mod origin;
+mod parse;
 mod print;
 mod serialize;
 mod shape;
@@ -23,11 +23,12 @@ use base64::engine::general_purpose::STANDARD;
 use model::File;
 use ringlog_base::SortedSet;
 use ringlog_payload::ProtobufShape;
-use serialize::Hidden;
 use symbols::Symbols;
 
 /// Limits a name with its package and enclosing types, because each member repeats them.
 const NAME_BYTES_MAX: usize = 1024;
+
+const NO_EDITIONS: &str = "Only proto2 and proto3 are supported, and no editions.";
 
 pub struct Protobuf {
     file: File,
@@ -38,9 +39,6 @@ pub struct Protobuf {
 impl Language for Protobuf {
     fn parse(source: &Source, is_new: bool) -> Result<Self, String> {
         let ((_, text), references) = source.files.split_last().ok_or("The schema is missing.")?;
-        if is_new && text.len() > SCHEMA_BYTES_MAX {
-            return Err(format!("The schema is larger than {} MiB.", SCHEMA_BYTES_MAX >> 20));
-        }
         let mut symbols = Symbols::with_built_ins();
         for (name, text) in references {
             let file = read(name, text, &mut symbols, false);
@@ -53,9 +51,7 @@ impl Language for Protobuf {
         match form {
             Form::Stored | Form::Likeness | Form::Resolved => print::text(&self.file, &self.symbols, false),
             Form::Normalized => print::text(&self.file, &self.symbols, true),
-            Form::Serialized => {
-                STANDARD.encode(serialize::descriptor(&self.file, &self.symbols, Hidden::Last))
-            }
+            Form::Serialized => STANDARD.encode(serialize::descriptor(&self.file, &self.symbols)),
         }
     }
 
@@ -73,6 +69,12 @@ impl Protobuf {
         shape::compile(&self.file, &self.symbols)
     }
 
+    /// The full names of the file's own messages, with which `ProtobufShape::messages` begins.
+    #[must_use]
+    pub fn message_names(&self) -> Vec<&str> {
+        self.file.top.all_messages().into_iter().map(|it| it.shown_name()).collect()
+    }
+
     /// The name and the encoded descriptor of each reference, each built-in file that is needed, and the schema itself. Each
     /// follows its imports.
     #[must_use]
@@ -82,10 +84,7 @@ impl Protobuf {
         for file in self.symbols.references().chain([&self.file]) {
             self.collect_files(file, &mut seen, &mut files);
         }
-        files
-            .iter()
-            .map(|file| (&*file.name, serialize::descriptor(file, &self.symbols, Hidden::InPlace)))
-            .collect()
+        files.iter().map(|file| (&*file.name, serialize::descriptor(file, &self.symbols))).collect()
     }
 
     fn collect_files<'a>(&'a self, file: &'a File, seen: &mut SortedSet<&'a str>, files: &mut Vec<&'a File>) {
@@ -101,17 +100,25 @@ impl Protobuf {
 /// Parses a file, and adds its names to `symbols`.
 fn read(name: &str, text: &str, symbols: &mut Symbols, is_new: bool) -> Result<File, String> {
     let text = text.trim_start_matches('\u{feff}');
-    let Ok(bytes) = STANDARD.decode(text.trim()) else {
-        return link::link(convert::from_text(name, text)?, symbols, is_new);
+    let file = match STANDARD.decode(text.trim()) {
+        // The registry keeps the text, so that is what must be valid.
+        Ok(bytes) => parse::file(name, &descriptor_text(name, &bytes, symbols)?)
+            .map_err(|why| format!("In the descriptor's text: {why}"))?,
+        Err(_) => parse::file(name, text)?,
     };
+    link::link(file, symbols, is_new)
+}
+
+fn descriptor_text(name: &str, bytes: &[u8], symbols: &mut Symbols) -> Result<String, String> {
+    let mut file = convert::from_descriptor(name, bytes, symbols)?;
     // A descriptor may define the options that it uses, so only a second reading has them all.
-    link::link(convert::from_descriptor(name, &bytes, symbols)?, symbols, false)?;
-    let file = convert::from_descriptor(name, &bytes, symbols)?;
-    // The registry keeps the text, so that is what must be valid.
+    if file.top.all_messages().into_iter().chain([&file.top]).any(|it| !it.extends.is_empty()) {
+        link::link(file, symbols, false)?;
+        file = convert::from_descriptor(name, bytes, symbols)?;
+    }
     let text = print::text(&file, symbols, false);
     if text.len() > SCHEMA_BYTES_MAX {
         return Err(format!("The descriptor's text is larger than {} MiB.", SCHEMA_BYTES_MAX >> 20));
     }
-    let file = convert::from_text(name, &text).map_err(|why| format!("In the descriptor's text: {why}"))?;
-    link::link(file, symbols, is_new)
+    Ok(text)
 }

@@ -1,7 +1,9 @@
 //! A file as it was written, without comments and layout.
 
+use super::NAME_BYTES_MAX;
 use prost_types::field_descriptor_proto::{Label, Type};
-use ringlog_base::{Order as _, SortedMap};
+use ringlog_base::Order as _;
+use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
 
 pub(super) const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
@@ -57,6 +59,25 @@ pub(super) struct Definition {
 }
 
 impl Definition {
+    /// What stands outside of all messages.
+    pub(super) fn top(package: &str, is_proto3: bool) -> Result<Self, String> {
+        let outside = Definition { is_proto3, ..Definition::default() };
+        if package.is_empty() { Ok(outside) } else { outside.inner(Role::Message, package) }
+    }
+
+    /// An empty definition in the scope of this one.
+    pub(super) fn inner(&self, role: Role, name: &str) -> Result<Self, String> {
+        let full_name = [&self.full_name, name].join(".");
+        if full_name.len() > NAME_BYTES_MAX {
+            return Err(format!(
+                "The name {:.60}... is longer than {NAME_BYTES_MAX} bytes.",
+                &full_name[1..]
+            ));
+        }
+        let is_proto3 = self.is_proto3;
+        Ok(Definition { role, name: name.to_owned(), full_name, is_proto3, ..Definition::default() })
+    }
+
     pub(super) fn shown_name(&self) -> &str {
         self.full_name.trim_start_matches('.')
     }
@@ -92,25 +113,47 @@ impl Definition {
 
 #[derive(Default)]
 pub(super) struct Fields {
-    pub(super) list: Vec<Arc<Field>>,
-    /// Both have the position of the first field with that key.
-    pub(super) by_name: SortedMap<String, usize>,
-    pub(super) by_number: SortedMap<i32, usize>,
+    pub(super) list: Box<[Arc<Field>]>,
+    /// Both have the position of the first field with each key, in the order of the keys.
+    by_name: Box<[usize]>,
+    pub(super) by_number: Box<[usize]>,
 }
 
 impl Fields {
-    pub(super) fn push(&mut self, field: Field) {
-        self.by_name.entry(field.name.clone()).or_insert(self.list.len());
-        self.by_number.entry(field.number).or_insert(self.list.len());
-        self.list.push(Arc::new(field));
+    pub(super) fn new(list: Vec<Arc<Field>>) -> Self {
+        let index = |compare: fn(&Field, &Field) -> Ordering| {
+            let mut positions = Vec::from_iter(0..list.len());
+            positions.order_by(|one, other| compare(&list[*one], &list[*other]));
+            positions.dedup_by(|one, other| compare(&list[*one], &list[*other]).is_eq());
+            positions.into()
+        };
+        Fields {
+            by_name: index(|one, other| one.name.cmp(&other.name)),
+            by_number: index(|one, other| one.number.cmp(&other.number)),
+            list: list.into(),
+        }
     }
 
     pub(super) fn named(&self, name: &str) -> Option<&Field> {
-        self.by_name.get(name).map(|&position| &*self.list[position])
+        let found = self.by_name.binary_search_by(|it| self.list[*it].name.as_str().cmp(name)).ok()?;
+        Some(&self.list[self.by_name[found]])
+    }
+
+    pub(super) fn position(&self, number: i32) -> Option<usize> {
+        Some(self.by_number[self.by_number.binary_search_by(|it| self.list[*it].number.cmp(&number)).ok()?])
     }
 
     pub(super) fn numbered(&self, number: i32) -> Option<&Field> {
-        self.by_number.get(&number).map(|&position| &*self.list[position])
+        Some(&self.list[self.position(number)?])
+    }
+
+    /// The first field that has the name of an earlier one, and the first that has the number of one.
+    pub(super) fn repetitions(&self) -> [Option<&Field>; 2] {
+        [&self.by_name, &self.by_number].map(|index| {
+            let mut is_first = vec![false; self.list.len()];
+            index.iter().for_each(|position| is_first[*position] = true);
+            Some(&*self.list[is_first.iter().position(|it| !it)?])
+        })
     }
 }
 
@@ -127,6 +170,15 @@ pub(super) struct Field {
 }
 
 impl Field {
+    pub(super) fn new(name: &str, number: i32, label: Option<Label>, kind: Kind) -> Self {
+        Field { name: name.to_owned(), number, label, kind, oneof: None, default: None, options: Vec::new() }
+    }
+
+    /// A value of an enum.
+    pub(super) fn constant(name: &str, number: i32, options: Vec<Setting>) -> Self {
+        Field { options, ..Field::new(name, number, None, Kind::Scalar(Type::Int32)) }
+    }
+
     pub(super) fn is_repeated(&self) -> bool {
         self.label == Some(Label::Repeated)
     }

@@ -66,7 +66,7 @@ impl<'a> OptionDecoder<'a> {
             self.count(&key)?;
             let mut values = self.values(field, &parts, depth)?;
             let value = if field.is_repeated() { Some(Value::List(values)) } else { values.pop() };
-            let position = message.fields.by_number.get(&number).copied().unwrap_or(usize::MAX);
+            let position = message.fields.position(number).unwrap_or(usize::MAX);
             entries.extend(value.map(|value| ((position, number), (key, value))));
         }
         entries.order_by_key(|(position, _)| *position);

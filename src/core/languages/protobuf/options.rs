@@ -2,71 +2,58 @@
 
 use super::model::{Definition, Field, Name, Setting, Value};
 use super::symbols::Symbols;
-use super::tokens::{Tokens, is_quoted, is_word, unescape};
+use super::tokens::{Tokens, is_identifier, is_quoted};
 use super::wire::Place;
 use crate::DEPTH_MAX;
 use crate::avro::numbers::double;
 use ringlog_base::{Order as _, SortedMap};
 
-/// Reads `name = value`, also as a statement.
-pub(super) fn parse_setting(text: &str, depth: usize) -> Option<Setting> {
-    let mut tokens = Tokens::new(text);
-    if text.ends_with(';') {
-        tokens.next();
-    }
-    let name: String = tokens.by_ref().take_while(|token| *token != "=").collect();
+/// Reads `name = value`.
+pub(super) fn parse_setting(tokens: &mut Tokens) -> Result<Setting, String> {
     let mut path = Vec::new();
-    let mut rest = name.as_str();
-    while !rest.is_empty() {
-        let end =
-            if rest.starts_with('(') { rest.find(')')? + 1 } else { rest.find('.').unwrap_or(rest.len()) };
-        path.push(rest[..end].to_owned());
-        rest = rest[end..].trim_start_matches('.');
+    while path.is_empty() || tokens.accept(".") {
+        if tokens.accept("(") {
+            path.push(format!("({})", tokens.name()?));
+            tokens.expect(")")?;
+        } else {
+            path.push(tokens.identifier()?.to_owned());
+        }
     }
-    // The normal form has a pair of braces for each part of the path.
-    let value = parse_value(&mut tokens, depth + path.len().checked_sub(1)?)?;
+    tokens.expect("=")?;
     let first = path.remove(0);
-    Some(Setting {
-        name: Name::new(first.trim_matches(['(', ')'])),
-        is_extension: first.starts_with('('),
-        path,
-        value,
-    })
+    // The normal form has a pair of braces for each further part of the name.
+    let value = parse_value(tokens, path.len())?;
+    let name = Name::new(first.trim_matches(['(', ')']));
+    Ok(Setting { name, is_extension: first.starts_with('('), path, value })
 }
 
-pub(super) fn parse_value(tokens: &mut Tokens, depth: usize) -> Option<Value> {
-    match tokens.next()? {
-        _ if depth > DEPTH_MAX => None,
-        "{" => parse_map(tokens, "}", depth + 1),
-        "<" => parse_map(tokens, ">", depth + 1),
-        "-" => tokens.next().filter(|it| is_word(it)).map(|word| Value::Word(format!("-{word}"))),
-        mut token if is_quoted(token) => {
-            let mut bytes = Vec::new();
-            loop {
-                bytes.extend(unescape(token.as_bytes().get(1..token.len() - 1)?)?);
-                if !is_quoted(tokens.peek()) {
-                    return Some(Value::Text(bytes));
-                }
-                token = tokens.next()?;
-            }
-        }
-        word => is_word(word).then(|| Value::Word(word.to_owned())),
+fn parse_value(tokens: &mut Tokens, depth: usize) -> Result<Value, String> {
+    if depth + usize::from(matches!(tokens.next, "{" | "<")) > DEPTH_MAX {
+        let cause = format!("the option is nested too deeply, more than {DEPTH_MAX} levels");
+        return Err(tokens.fault_at(tokens.offset, &cause));
     }
+    if tokens.accept("{") {
+        return parse_map(tokens, "}", depth + 1);
+    }
+    if tokens.accept("<") {
+        return parse_map(tokens, ">", depth + 1);
+    }
+    if is_quoted(tokens.next) {
+        return tokens.bytes().map(Value::Text);
+    }
+    let sign = if tokens.accept("-") { "-" } else { "" };
+    if sign.is_empty() && is_identifier(tokens.next) || float(tokens.next).is_some() {
+        return Ok(Value::Word([sign, tokens.take()].concat()));
+    }
+    Err(tokens.expected("a value"))
 }
 
 /// The values of a key that is there several times become one list.
-fn parse_map(tokens: &mut Tokens, end: &str, depth: usize) -> Option<Value> {
+fn parse_map(tokens: &mut Tokens, end: &str, depth: usize) -> Result<Value, String> {
     let mut entries: Vec<(String, Value)> = Vec::new();
     let mut positions = SortedMap::new();
     while !tokens.accept(end) {
-        let key = match tokens.next()? {
-            "[" => {
-                let name: String = tokens.by_ref().take_while(|it| is_word(it) || *it == "/").collect();
-                format!("[{name}]")
-            }
-            word if is_word(word) => word.to_owned(),
-            _ => return None,
-        };
+        let key = parse_key(tokens)?;
         tokens.accept(":");
         let value = if tokens.accept("[") { parse_list(tokens, depth)? } else { parse_value(tokens, depth)? };
         let position = *positions.entry(key.clone()).or_insert(entries.len());
@@ -81,18 +68,31 @@ fn parse_map(tokens: &mut Tokens, end: &str, depth: usize) -> Option<Value> {
             tokens.accept(";");
         }
     }
-    (depth <= DEPTH_MAX).then_some(Value::Map(entries))
+    Ok(Value::Map(entries))
 }
 
-fn parse_list(tokens: &mut Tokens, depth: usize) -> Option<Value> {
+/// A field's name, or in square brackets an extension's name or the URL of a type.
+fn parse_key(tokens: &mut Tokens) -> Result<String, String> {
+    if !tokens.accept("[") {
+        return tokens.identifier().map(str::to_owned);
+    }
+    let mut parts = vec![tokens.name()?];
+    while tokens.accept("/") {
+        parts.push(tokens.name()?);
+    }
+    tokens.expect("]")?;
+    Ok(format!("[{}]", parts.join("/")))
+}
+
+fn parse_list(tokens: &mut Tokens, depth: usize) -> Result<Value, String> {
     let mut values = Vec::new();
     while !tokens.accept("]") {
         values.push(parse_value(tokens, depth)?);
-        if !tokens.accept(",") && tokens.peek() != "]" {
-            return None;
+        if tokens.next != "]" {
+            tokens.expect(",")?;
         }
     }
-    Some(Value::List(values))
+    Ok(Value::List(values))
 }
 
 pub(super) fn elements(value: Value) -> Vec<Value> {

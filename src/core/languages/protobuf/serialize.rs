@@ -8,16 +8,7 @@ use super::wire::{Place, Writer, number};
 use prost_types::field_descriptor_proto::{Label, Type};
 use ringlog_base::SortedSet;
 
-/// Where the hidden messages of maps and groups stand among the nested ones, which decides what message indexes mean.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Hidden {
-    /// As in a compiled schema.
-    InPlace,
-    /// As in Confluent's descriptors, so that the indexes count like the text.
-    Last,
-}
-
-pub(super) fn descriptor(file: &File, symbols: &Symbols, hidden: Hidden) -> Vec<u8> {
+pub(super) fn descriptor(file: &File, symbols: &Symbols) -> Vec<u8> {
     let mut out = named(&file.name);
     if !file.top.name.is_empty() {
         out.text(2, &file.top.name);
@@ -30,13 +21,7 @@ pub(super) fn descriptor(file: &File, symbols: &Symbols, hidden: Hidden) -> Vec<
             Import::Weak => out.number(11, index),
         }
     }
-    members(
-        &mut out,
-        symbols,
-        &file.top,
-        hidden,
-        [number::FILE_MESSAGE, number::FILE_ENUM, number::FILE_EXTENSION],
-    );
+    members(&mut out, symbols, &file.top, [number::FILE_MESSAGE, number::FILE_ENUM, number::FILE_EXTENSION]);
     for it in &file.services {
         out.bytes(number::FILE_SERVICE, &service(symbols, it).0);
     }
@@ -60,20 +45,14 @@ fn options(out: &mut Writer, symbols: &Symbols, place: Place, settings: &[Settin
     }
 }
 
-fn members(
-    out: &mut Writer,
-    symbols: &Symbols,
-    outer: &Definition,
-    hidden: Hidden,
-    [messages, enums, extensions]: [i32; 3],
-) {
-    let (first, last): (Vec<_>, Vec<_>) =
-        outer.nested.iter().partition(|it| hidden == Hidden::InPlace || it.is_written_message());
+fn members(out: &mut Writer, symbols: &Symbols, outer: &Definition, [messages, enums, extensions]: [i32; 3]) {
+    // As in Confluent's descriptors, the hidden messages of maps and groups come last, so that indexes count like the text.
+    let (first, last): (Vec<_>, Vec<_>) = outer.nested.iter().partition(|it| it.is_written_message());
     for definition in first.into_iter().chain(last) {
         if definition.role == Role::Enum {
             out.bytes(enums, &enumeration(symbols, definition).0);
         } else {
-            out.bytes(messages, &message(symbols, definition, hidden).0);
+            out.bytes(messages, &message(symbols, definition).0);
         }
     }
     for (name, fields) in &outer.extends {
@@ -86,18 +65,16 @@ fn members(
     }
 }
 
-fn message(symbols: &Symbols, this: &Definition, hidden: Hidden) -> Writer {
+fn message(symbols: &Symbols, this: &Definition) -> Writer {
     let mut out = named(&this.name);
-    let used = SortedSet::from_iter(this.fields.list.iter().filter_map(|it| it.oneof));
-    // The written oneofs come first in the model too, so they keep their indexes.
     let mut oneof_names = SortedSet::new();
-    for (name, settings) in used.iter().map(|index| &this.oneofs[*index]) {
+    for (name, settings) in &this.oneofs {
         let mut oneof = named(name);
         options(&mut oneof, symbols, Place::ONEOF, settings);
         out.bytes(number::MESSAGE_ONEOF, &oneof.0);
         oneof_names.insert(name.clone());
     }
-    let mut next_oneof = used.len();
+    let mut next_oneof = this.oneofs.len();
     for it in &this.fields.list {
         let mut encoded = field(symbols, this, it);
         let mut oneof = it.oneof;
@@ -119,7 +96,6 @@ fn message(symbols: &Symbols, this: &Definition, hidden: Hidden) -> Writer {
         &mut out,
         symbols,
         this,
-        hidden,
         [number::MESSAGE_NESTED, number::MESSAGE_ENUM, number::MESSAGE_EXTENSION],
     );
     for (spans, settings) in &this.extension_ranges {

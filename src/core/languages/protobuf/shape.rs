@@ -40,6 +40,9 @@ impl<'a> Compiler<'a> {
             if message.is_written_message() {
                 nested.written.push(position);
             }
+            if position.is_some() {
+                nested.without_entries.push(position);
+            }
         }
         nested
     }
@@ -47,7 +50,7 @@ impl<'a> Compiler<'a> {
     fn message(&mut self, message: &'a Definition) -> ProtobufMessage {
         let mut fields = Vec::new();
         let mut required = 0;
-        for field in message.fields.by_number.values().map(|position| &message.fields.list[*position]) {
+        for field in message.fields.by_number.iter().map(|position| &message.fields.list[*position]) {
             let Some(kind) = self.kind(message, field) else { continue };
             let is_required = field.is_required() && usize::from(required) < ProtobufShape::REQUIRED_MAX;
             fields.push(ProtobufField {

@@ -1,7 +1,7 @@
 //! The files, types and extensions that a schema can use, by their full names.
 
 use super::model::{Definition, Field, File, Kind};
-use super::{convert, link};
+use super::{link, parse};
 use ringlog_base::SortedMap;
 use std::sync::{Arc, LazyLock};
 
@@ -10,7 +10,7 @@ static BUILT_IN: LazyLock<Symbols> = LazyLock::new(|| {
     let mut symbols = Symbols::default();
     for part in include_str!("built_in.proto").split("\n// File ").skip(1) {
         let (name, text) = part.split_once('\n').expect("a name has its own line");
-        let file = convert::from_text(name, text).and_then(|file| link::link(file, &mut symbols, false));
+        let file = parse::file(name, text).and_then(|file| link::link(file, &mut symbols, false));
         symbols.add_file(file.expect("the built-in files are valid"));
     }
     symbols

@@ -1,10 +1,6 @@
-//! Splits a text into tokens, to check its limits and to read the options, whose spelling `protox_parse` doesn't keep.
+//! Splits a text into tokens, and reads names, numbers and strings from them.
 
 use super::NAME_BYTES_MAX;
-use crate::{DEPTH_MAX, SCHEMA_BYTES_MAX};
-
-/// The limit of `protoc` and of `protox_parse`, which would find it only after it has parsed all that comes before.
-pub(super) const MESSAGE_DEPTH_MAX: usize = 31;
 
 /// The escapes with a letter, and their bytes.
 pub(super) const ESCAPES: [(u8, u8); 10] = [
@@ -20,134 +16,163 @@ pub(super) const ESCAPES: [(u8, u8); 10] = [
     (b'\\', b'\\'),
 ];
 
-/// A token is a word with its dots, a number, a quoted string, or another character.
+/// A token is an identifier, a number, a quoted string, or another character. At the end of the text it is empty. Errors name
+/// the line and the column.
 #[derive(Clone)]
 pub(super) struct Tokens<'a> {
     text: &'a str,
-    offset: usize,
+    pub(super) next: &'a str,
+    /// Where `next` begins.
+    pub(super) offset: usize,
 }
 
 impl<'a> Tokens<'a> {
     pub(super) fn new(text: &'a str) -> Self {
-        Tokens { text, offset: 0 }
+        let mut tokens = Tokens { text, next: "", offset: 0 };
+        tokens.take();
+        tokens
     }
 
-    pub(super) fn peek(&self) -> &'a str {
-        self.clone().next().unwrap_or_default()
-    }
-
-    /// Takes the next token if it is the expected one.
-    pub(super) fn accept(&mut self, expected: &str) -> bool {
-        self.peek() == expected && self.next().is_some()
-    }
-}
-
-impl<'a> Iterator for Tokens<'a> {
-    type Item = &'a str;
-
-    fn next(&mut self) -> Option<&'a str> {
-        let bytes = self.text.as_bytes();
-        loop {
-            let start = self.offset;
-            let rest = &self.text[start..];
-            self.offset += match rest.as_bytes() {
-                [] => return None,
-                [b' ' | b'\t'..=b'\r', ..] => 1,
-                [b'#', ..] | [b'/', b'/', ..] => rest.find('\n').unwrap_or(rest.len()),
-                [b'/', b'*', ..] => rest[2..].find("*/").map_or(rest.len(), |end| end + 4),
-                _ => {
-                    self.offset = self.text.ceil_char_boundary(token_end(bytes, start).min(bytes.len()));
-                    return Some(&self.text[start..self.offset]);
-                }
+    /// Its loops use no iterators, because the package is built without optimization.
+    pub(super) fn take(&mut self) -> &'a str {
+        let (text, bytes) = (self.text, self.text.as_bytes());
+        let mut start = self.offset + self.next.len();
+        while start < bytes.len() {
+            start += match bytes[start] {
+                b' ' | b'\t'..=b'\r' => 1,
+                b'#' | b'/' if let Some(length) = comment_length(&text[start..]) => length,
+                _ => break,
             };
         }
+        self.offset = start;
+        std::mem::replace(&mut self.next, &text[start..token_end(text, start)])
+    }
+
+    /// Takes the next token if it is this one.
+    pub(super) fn accept(&mut self, token: &str) -> bool {
+        let is_next = self.next == token;
+        if is_next {
+            self.take();
+        }
+        is_next
+    }
+
+    pub(super) fn expect(&mut self, token: &str) -> Result<(), String> {
+        if self.accept(token) { Ok(()) } else { Err(self.expected(&format!("'{token}'"))) }
+    }
+
+    pub(super) fn expected(&self, what: &str) -> String {
+        let cause = match self.next {
+            "" => format!("expected {what}, but the text ends"),
+            found => format!("expected {what}, but found '{:.60}'", found.trim_end()),
+        };
+        self.fault_at(self.offset, &cause)
+    }
+
+    pub(super) fn fault_at(&self, offset: usize, cause: &str) -> String {
+        let before = &self.text[..offset];
+        let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+        format!("Line {}, column {column}: {cause}.", before.matches('\n').count() + 1)
+    }
+
+    pub(super) fn identifier(&mut self) -> Result<&'a str, String> {
+        if !is_identifier(self.next) {
+            return Err(self.expected("a name"));
+        }
+        self.check_length(self.next)?;
+        Ok(self.take())
+    }
+
+    /// Identifiers with dots between them, and perhaps before them.
+    pub(super) fn name(&mut self) -> Result<String, String> {
+        let mut name = String::from(if self.accept(".") { "." } else { "" });
+        name += self.identifier()?;
+        while self.accept(".") {
+            name.push('.');
+            name += self.identifier()?;
+            self.check_length(&name)?;
+        }
+        Ok(name)
+    }
+
+    fn check_length(&self, name: &str) -> Result<(), String> {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(self.fault_at(self.offset, &format!("a name is longer than {NAME_BYTES_MAX} bytes")));
+        }
+        Ok(())
+    }
+
+    /// Strings that follow each other are one.
+    pub(super) fn bytes(&mut self) -> Result<Vec<u8>, String> {
+        let mut bytes = Vec::new();
+        loop {
+            let [quote @ (b'"' | b'\''), rest @ ..] = self.next.as_bytes() else {
+                return Err(self.expected("a string"));
+            };
+            let part = rest.strip_suffix(&[*quote]).and_then(unescape);
+            bytes.extend(part.ok_or_else(|| self.expected("a string with an end and with valid escapes"))?);
+            self.take();
+            if !is_quoted(self.next) {
+                return Ok(bytes);
+            }
+        }
+    }
+
+    pub(super) fn string(&mut self) -> Result<String, String> {
+        let start = self.offset;
+        String::from_utf8(self.bytes()?).map_err(|_| self.fault_at(start, "the string isn't UTF-8"))
     }
 }
 
-fn token_end(bytes: &[u8], start: usize) -> usize {
-    let first = bytes[start];
-    let mut end = start + 1;
-    if first == b'"' || first == b'\'' {
-        while end < bytes.len() && bytes[end] != first && bytes[end] != b'\n' {
-            end += if bytes[end] == b'\\' { 2 } else { 1 };
-        }
-        return end + 1;
+/// A comment that has no end is left as a token, which no rule expects.
+fn comment_length(rest: &str) -> Option<usize> {
+    match rest.as_bytes() {
+        [b'#', ..] | [b'/', b'/', ..] => Some(rest.find('\n').unwrap_or(rest.len())),
+        [b'/', b'*', ..] => Some(rest[2..].find("*/")? + 4),
+        _ => None,
     }
-    let is_number = first.is_ascii_digit() || first == b'.';
-    while is_in_word(first) && end < bytes.len() {
-        let is_sign = is_number && matches!(bytes[end - 1..], [b'e' | b'E', b'+' | b'-', ..]);
-        if !is_in_word(bytes[end]) && !is_sign {
-            break;
+}
+
+fn token_end(text: &str, start: usize) -> usize {
+    let bytes = text.as_bytes();
+    let mut end = start + 1;
+    match bytes[start..] {
+        [] => return start,
+        [b'/', b'*', ..] => return bytes.len(),
+        [quote @ (b'"' | b'\''), ..] => {
+            while end < bytes.len() && bytes[end] != quote && bytes[end] != b'\n' {
+                end += if bytes[end] == b'\\' { 2 } else { 1 };
+            }
+            return bytes.len().min(end + 1);
         }
-        end += 1;
+        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
+            while end < bytes.len()
+                && (is_in_word(bytes[end])
+                    || matches!(bytes[end - 1..], [_, b'.', ..] | [b'e' | b'E', b'+' | b'-', ..]))
+            {
+                end += 1;
+            }
+        }
+        [0x80..=0xff, ..] => return text.ceil_char_boundary(end),
+        [first, ..] => {
+            while end < bytes.len() && is_in_word(first) && is_in_word(bytes[end]) {
+                end += 1;
+            }
+        }
     }
     end
 }
 
 fn is_in_word(byte: u8) -> bool {
-    matches!(byte, b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'.')
+    matches!(byte, b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_')
 }
 
 pub(super) fn is_quoted(token: &str) -> bool {
-    token.starts_with(['"', '\''])
+    matches!(token.as_bytes(), [b'"' | b'\'', ..])
 }
 
-pub(super) fn is_word(token: &str) -> bool {
-    !token.is_empty() && is_in_word(token.as_bytes()[0])
-}
-
-/// Refuses what would overflow the stack of `protox_parse`, or what it would copy a quadratic number of times: the name
-/// after `extend` for each field, and the options of `extensions` for each range. Returns where the statements end.
-pub(super) fn check_limits(text: &str) -> Result<Vec<usize>, String> {
-    let mut tokens = Tokens::new(text);
-    let mut ends = Vec::new();
-    // For each open brace, the number of messages up to it.
-    let mut blocks = Vec::new();
-    let mut previous = [""; 2];
-    let (mut name_bytes, mut copied_bytes) = (0, 0);
-    // The commas of an `extensions` statement, and where its options begin.
-    let (mut commas, mut options_start) = (None, None);
-    while let Some(token) = tokens.next() {
-        name_bytes = if is_word(token) { name_bytes + token.len() } else { 0 };
-        let depth = blocks.len();
-        let messages = *blocks.last().unwrap_or(&0);
-        match token.as_bytes() {
-            [b'{'] => blocks.push(messages + usize::from(previous[0] == "message" && is_word(previous[1]))),
-            [b'}'] => drop(blocks.pop()),
-            b"extensions" if commas.is_none() => commas = Some(0),
-            [b','] if options_start.is_none() => commas = commas.map(|count| count + 1),
-            [b'['] if commas.is_some() && options_start.is_none() => {
-                options_start = Some((tokens.offset, depth))
-            }
-            [b';'] if options_start.is_none_or(|(_, outer)| depth <= outer) => {
-                let bytes = options_start.take().map_or(0, |(start, _)| tokens.offset - start);
-                copied_bytes += commas.take().unwrap_or(0) * bytes;
-                ends.push(tokens.offset);
-            }
-            _ => {}
-        }
-        previous = [previous[1], token];
-        let excess = if messages > MESSAGE_DEPTH_MAX {
-            format!("messages are nested more than {MESSAGE_DEPTH_MAX} levels deep, which protoc refuses too")
-        } else if depth > DEPTH_MAX {
-            format!("it is nested more than {DEPTH_MAX} levels deep")
-        } else if name_bytes > 2 * NAME_BYTES_MAX {
-            format!("a name is longer than {NAME_BYTES_MAX} bytes")
-        } else if copied_bytes > SCHEMA_BYTES_MAX {
-            "too many ranges share their options".to_owned()
-        } else {
-            continue;
-        };
-        return Err(fault_at(text, tokens.offset - token.len(), &excess));
-    }
-    Ok(ends)
-}
-
-pub(super) fn fault_at(text: &str, offset: usize, cause: &str) -> String {
-    let before = &text[..text.floor_char_boundary(offset)];
-    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-    let cause = &cause[..cause.floor_char_boundary(200)];
-    format!("Line {}, column {column}: {cause}.", before.matches('\n').count() + 1)
+pub(super) fn is_identifier(token: &str) -> bool {
+    matches!(token.as_bytes(), [b'a'..=b'z' | b'A'..=b'Z' | b'_', ..])
 }
 
 /// The bytes of a string without its quotes.

@@ -47,7 +47,7 @@ impl Writer {
     }
 }
 
-/// The field numbers of `descriptor.proto` that both the reading and the writing need.
+/// The field numbers of `descriptor.proto` that need a name.
 pub(super) mod number {
     pub(crate) const FILE_IMPORT: i32 = 3;
     pub(crate) const FILE_MESSAGE: i32 = 4;

@@ -89,3 +89,15 @@ fn the_indexes_choose_the_type_with_or_without_hidden_messages() {
     }
     assert!(misfit(&schema, &[], number).ends_with("are missing, as in records from KafkaJS"));
 }
+
+#[test]
+fn the_indexes_of_javascript_skip_an_entry_that_the_text_has() {
+    let schema = parse(&proto3(
+        "message M { repeated MEntry m = 1; message MEntry { option map_entry = true; bool key = 1; bool value = 2; }
+            message After { string s = 1; } }",
+    ));
+    for indexes in [[4, 0, 0], [4, 0, 2]] {
+        assert_eq!(misfit(&schema, &indexes, b"\x0a\x01a"), "");
+        assert_eq!(misfit(&schema, &indexes, b"\x08\x01"), "s: the value is encoded as another type");
+    }
+}

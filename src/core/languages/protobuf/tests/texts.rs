@@ -1,6 +1,6 @@
 use super::*;
-use crate::protobuf::tokens::MESSAGE_DEPTH_MAX;
-use crate::{DEPTH_MAX, SCHEMA_BYTES_MAX};
+use crate::protobuf::parse::MESSAGE_DEPTH_MAX;
+use crate::{Answer, DEPTH_MAX, Question, SCHEMA_BYTES_MAX, answer};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
@@ -259,7 +259,7 @@ fn a_refusal_names_the_place_or_the_limit() {
     let deep = FileDescriptorProto { message_type: vec![deep], ..Default::default() };
     for (text, expected) in [
         ("message M {\n  int32 = 1; }".to_owned(), "Line 2, column 9: expected"),
-        ("option (a) = { b: [[1]] };".to_owned(), "Line 1, column 1: the option is malformed"),
+        ("option (a) = { b: [[1]] };".to_owned(), "Line 1, column 20: expected a value"),
         ("edition = '2023';".to_owned(), "no editions"),
         ("AAAA".to_owned(), "no Protobuf descriptor"),
         (nested(MESSAGE_DEPTH_MAX + 1), "more than 31 levels"),
@@ -272,11 +272,66 @@ fn a_refusal_names_the_place_or_the_limit() {
             format!("message M {{ extensions {}1 [a = '{}']; }}", "1,".repeat(2000), "a".repeat(2000)),
             "too many ranges",
         ),
-        (" ".repeat(SCHEMA_BYTES_MAX + 1), "larger than 2 MiB"),
     ] {
         let why = try_parse(&[&text], true).err().unwrap();
         assert!(why.contains(expected), "{why}");
     }
+}
+
+#[test]
+fn a_text_that_grows_beyond_the_limit_when_it_is_printed_is_refused() {
+    let text = format!("option a='{}';", "\t".repeat(SCHEMA_BYTES_MAX / 16));
+    let reference = format!("//{}", " ".repeat(SCHEMA_BYTES_MAX / 8 * 7));
+    let print = |texts: &[&str]| {
+        answer(Question::Print { source: source(texts), is_new: true, forms: vec![Form::Stored] })
+    };
+    assert!(matches!(print(&[&text]), Answer::Printed(_)));
+    assert!(matches!(print(&[&reference, &text]), Answer::Invalid(why) if why.contains("larger than 2 MiB")));
+}
+
+#[test]
+fn the_grammar_has_the_rules_of_protoc() {
+    let proto2 = |body: &str| format!("message M {{ {body} }}");
+    let proto3 = |body: &str| proto3(&proto2(body));
+    for (text, expected) in [
+        (proto2("int32 a = 1;"), "must be optional, required or repeated"),
+        (proto3("required int32 a = 1;"), "no required fields"),
+        (proto3("int32 a = 0;"), "a number from 1 to 536870911"),
+        (proto3("int32 a = 536870912;"), "a number from 1 to 536870911"),
+        (proto3("int32 a = 1x;"), "but found '1x'"),
+        (proto3("int32 a = 19000;"), "belong to Protobuf itself"),
+        (proto3("int32 a = 1 [default = 1];"), "no defaults"),
+        (proto3("int32 a = 1 [json_name = b];"), "must be a string"),
+        (proto3("int32 a = 1 [json_name = 'a', json_name = 'b'];"), "only one"),
+        (proto3("int32 größe = 1;"), "expected '=', but found 'ö'"),
+        (proto3("optional group G = 1 {}"), "no groups"),
+        (proto2("optional group g = 1 {}"), "a capital"),
+        (proto2("optional uint32 a = 1 [default = -1];"), "doesn't fit"),
+        (proto2("repeated bool a = 1 [default = true];"), "has no default"),
+        (proto2("extensions 1; extend M { required bool a = 1; }"), "can't be required"),
+        (proto3("map<float, bool> m = 1;"), "a map's key"),
+        (proto3("repeated map<bool, bool> m = 1;"), "a map has no label"),
+        (proto3("oneof o { map<bool, bool> m = 1; }"), "in a oneof"),
+        (proto3("oneof o { optional bool a = 1; }"), "has no label"),
+        (proto3("oneof o {}"), "must have a field"),
+        (proto3("reserved 1, 'a';"), "expected a number"),
+        (proto3("enum E { A = 2147483648; }"), "a number from -2147483648"),
+        (proto3("option a = 'b\n';"), "a string with an end"),
+        (proto3("/*"), "but found '/*"),
+        ("message M {".to_owned(), "expected '}', but the text ends"),
+        ("package a; package b;".to_owned(), "only one package"),
+    ] {
+        let why = try_parse(&[&text], false).err().unwrap_or_default();
+        assert!(why.contains(expected), "{text}: {why}");
+    }
+    let text = "message M { optional.p . M package = 0x1;; optional sint64 b = 02 [default = -0x10];
+        optional float c = 3 [default = .5e1]; map<bool, M> unit_prices_2 = 4; } package p;";
+    let message = &descriptor(&parse(text)).message_type[0];
+    let fields = message.field.iter().map(|it| (it.number(), it.type_name(), it.default_value()));
+    assert_eq!(
+        Vec::from_iter(fields),
+        [(1, ".p.M", ""), (2, "", "-16"), (3, "", "5"), (4, ".p.M.UnitPrices2Entry", "")]
+    );
 }
 
 #[test]
