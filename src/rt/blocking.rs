@@ -29,7 +29,7 @@ pub(super) struct BlockingThread {
     result_sender: Sender<(u64, CallResult)>,
     /// The calls in progress, by call number.
     pending: RefCell<SortedMap<u64, PendingCall>>,
-    /// The number of results that are still to come. It saves each event-loop iteration a look at five channels.
+    /// The number of results that are still to come. It saves each event-loop iteration a look at each helper's channel.
     expected: Cell<usize>,
     next_call: Cell<u64>,
 }

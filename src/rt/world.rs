@@ -55,6 +55,7 @@ struct Inner {
     /// The helper thread for short jobs (`ringlog_base::job`). Ordinary producers wait for these jobs, so the thread
     /// has the same priority as the shard.
     short_jobs: BlockingThread,
+    waiting_jobs: BlockingThread,
     long_jobs: BlockingThread,
     trimmer: Option<Arc<super::memory::HeapTrimmer>>,
     /// The files of the first directory. All directories share its memory.
@@ -128,6 +129,7 @@ impl RtWorld {
                 names: super::net::KnownNames::default(),
                 computing,
                 short_jobs: BlockingThread::new("short-jobs", Arc::clone(&waker)),
+                waiting_jobs: BlockingThread::new("waiting-jobs", Arc::clone(&waker)),
                 long_jobs: BlockingThread::with_low_priority("long-jobs", Arc::clone(&waker)),
                 trimmer: conf.trimmer.clone(),
                 shared_files: Rc::new(files.clone()),
@@ -327,7 +329,8 @@ impl RtWorld {
         let messages = (inner.exchange)();
         let completions = inner.ring.reap() > 0;
         let timers = inner.timers.wake_due(now) > 0;
-        let helpers = [&inner.resolver, &inner.computing, &inner.short_jobs, &inner.long_jobs];
+        let helpers =
+            [&inner.resolver, &inner.computing, &inner.short_jobs, &inner.waiting_jobs, &inner.long_jobs];
         let helpers = inner.all_files.iter().map(DirectFiles::blocking).chain(helpers);
         let calls = helpers.filter(|thread| thread.deliver_results()).count() > 0;
         let connections = inner.net.accept_queues().receive();
@@ -436,9 +439,12 @@ impl Runtime for RtWorld {
     }
 
     async fn run_round(&self, mut job: RunningJob) -> RunningJob {
-        let Inner { short_jobs, long_jobs, clock, .. } = &*self.inner;
-        let (thread, clock) =
-            (if job.lane() == Some(JobLane::Long) { long_jobs } else { short_jobs }, *clock);
+        let thread = match job.lane() {
+            Some(JobLane::Long) => &self.inner.long_jobs,
+            Some(JobLane::Waiting) => &self.inner.waiting_jobs,
+            Some(JobLane::Short) | None => &self.inner.short_jobs,
+        };
+        let clock = self.inner.clock;
         let round = move || {
             job.run_round(&clock.cpu_stopwatch());
             job

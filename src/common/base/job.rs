@@ -2,8 +2,9 @@
 //! threads do the work, so that the shard goes on serving other clients (`docs/internals/design/runtime.md`).
 //!
 //! A job consists of steps, and runs in time slices of a few milliseconds, called rounds. After each round it queues
-//! again behind the other jobs. There are two queues, called lanes, each with its own thread. A job starts in the short
-//! lane. If it turns out to be long, it moves to the long lane, where it delays only other long jobs.
+//! again behind the other jobs. There are three queues, called lanes, each with its own thread. A job starts in the short
+//! lane. If it turns out to be long, it moves to the long lane, where it delays only other long jobs. If it must wait for
+//! another process, it moves to the waiting lane.
 
 use std::any::Any;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 /// The length of a job's time slice (round). No further step begins after this time.
 const ROUND: Duration = Duration::from_millis(5);
 
-/// On the thread for short jobs, a running step is interrupted once its time slice has lasted this long.
+/// Outside of the long lane, a running step is interrupted once its time slice has lasted this long.
 const SHORT_ROUND_MAX: Duration = Duration::from_millis(50);
 
 /// A job moves to the thread for long jobs when it has used this much CPU time.
@@ -47,12 +48,15 @@ pub enum JobStep {
     Done,
     /// The step took too long and was interrupted. The next call restarts the same step.
     Interrupted,
+    /// The next step may block, so it must not run in the short lane. This ends the time slice.
+    Waits,
 }
 
-/// The queue in which a job waits. Short and long jobs have separate helper threads.
+/// The queue in which a job runs. Each has a helper thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobLane {
     Short,
+    Waiting,
     Long,
 }
 
@@ -103,7 +107,7 @@ impl RunningJob {
     pub fn run_round(&mut self, elapsed: &dyn Fn() -> Duration) {
         let Some(lane) = self.lane else { return };
         let is_long = || elapsed() >= SHORT_ROUND_MAX;
-        let interrupt = (lane == JobLane::Short).then_some(&is_long as Interrupt<'_>);
+        let interrupt = (lane != JobLane::Long).then_some(&is_long as Interrupt<'_>);
         let mut step = self.job.step(interrupt);
         while step == JobStep::More && elapsed() < ROUND {
             step = self.job.step(interrupt);
@@ -114,7 +118,8 @@ impl RunningJob {
             JobStep::Done => None,
             _ if self.used >= JOB_MAX => None,
             JobStep::More if self.used < SHORT_JOB_MAX => Some(lane),
-            JobStep::More | JobStep::Interrupted => Some(JobLane::Long),
+            JobStep::Waits if self.used < SHORT_JOB_MAX && lane != JobLane::Long => Some(JobLane::Waiting),
+            JobStep::More | JobStep::Waits | JobStep::Interrupted => Some(JobLane::Long),
         };
     }
 
@@ -172,7 +177,7 @@ mod tests {
     fn run(steps: usize, step_ms: u64) -> (usize, usize, usize) {
         let clock_ms = Arc::new(AtomicU64::new(0));
         let mut job = RunningJob::new(Box::new(Steps { clock_ms: clock_ms.clone(), step_ms, left: steps }));
-        let mut rounds = [0, 0];
+        let mut rounds = [0; 3];
         while let Some(lane) = job.lane() {
             rounds[lane as usize] += 1;
             clock_ms.store(0, Ordering::Relaxed);
@@ -180,7 +185,7 @@ mod tests {
         }
         let (is_done, left) = (job.is_done(), job.into_job::<Steps>().left);
         assert_eq!(is_done, left == 0);
-        (rounds[0], rounds[1], left)
+        (rounds[JobLane::Short as usize], rounds[JobLane::Long as usize], left)
     }
 
     #[test]
@@ -188,6 +193,27 @@ mod tests {
         assert_eq!(run(12, 1), (3, 0, 0));
         assert_eq!(run(150, 1), (20, 10, 0), "many short steps");
         assert_eq!(run(2, 300), (1, 2, 0), "the first long step is interrupted and repeated");
+    }
+
+    #[test]
+    fn a_job_that_waits_shares_its_lane_with_neither_short_nor_long_jobs() {
+        struct Script(std::vec::IntoIter<JobStep>);
+        impl Job for Script {
+            fn step(&mut self, _: Option<Interrupt<'_>>) -> JobStep {
+                self.0.next().unwrap()
+            }
+
+            fn grown_bytes(&self) -> usize {
+                0
+            }
+        }
+        let steps = vec![JobStep::Waits, JobStep::Waits, JobStep::Interrupted, JobStep::Waits, JobStep::Done];
+        let (mut job, mut lanes) = (RunningJob::new(Box::new(Script(steps.into_iter()))), Vec::new());
+        while let Some(lane) = job.lane() {
+            lanes.push(lane);
+            job.run_round(&|| Duration::ZERO);
+        }
+        assert_eq!(lanes, [JobLane::Short, JobLane::Waiting, JobLane::Waiting, JobLane::Long, JobLane::Long]);
     }
 
     #[test]

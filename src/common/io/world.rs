@@ -52,7 +52,7 @@ pub trait Runtime {
         work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
     ) -> Box<dyn Any + Send>;
 
-    /// Runs one time slice of a job on the helper thread for short or for long jobs. Jobs don't delay `compute`.
+    /// Runs one time slice of a job on the helper thread of its lane. Jobs don't delay `compute`.
     async fn run_round(&self, job: RunningJob) -> RunningJob;
 
     fn files(&self) -> &Files;

@@ -21,7 +21,7 @@ pub trait PayloadChecker: Send + Sync {
     /// The shape of a schema, if it is at hand. This never blocks.
     fn cached_shape(&self, registry: &Registry, key: &SchemaKey) -> Option<Arc<Shape>>;
 
-    /// The shape of a schema. This blocks, so only the helper thread for long jobs may call it.
+    /// The shape of a schema. This blocks, so neither a shard nor a short job may call it.
     ///
     /// # Errors
     /// The process hasn't answered.

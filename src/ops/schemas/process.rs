@@ -6,8 +6,8 @@
 
 use crate::JSON_BYTES_MAX;
 use crate::task::{Job, Reply};
-use ringlog_base::SortedSet;
 use ringlog_base::limits::PARSER_BYTES_MAX;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_rt::spawn_helper;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
@@ -15,13 +15,17 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, SendError, Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The argument with which the program must call `run_decoder`.
 pub const DECODER_ARGUMENT: &str = "--decode-records";
 
 /// Time limit for one job.
 const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A schema on which a shared child spends more than this part of the time limit rests for `REST_FACTOR` times the excess.
+const TOLERATED_PART: u32 = 5;
+const REST_FACTOR: u32 = 15;
 
 /// A shared child ends after this time without a job, which returns its memory.
 const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -136,11 +140,35 @@ const THREAD_ENDED: &str = "The parser's thread has ended.";
 fn serve(mut parser: Parser, jobs: &Receiver<(Job, Done)>, idle_max: Duration) {
     // The child inherits this. With a low priority, busy shards would make it miss its time limit.
     ringlog_rt::take_turns_with_shards();
+    let mut rests = Rests::default();
     while let Ok((job, done)) = jobs.recv_timeout(idle_max).or_else(|_| {
         parser.process = None;
         jobs.recv()
     }) {
-        done(parser.ask(&job));
+        done(rests.ask(&mut parser, &job));
+    }
+}
+
+/// When each slow schema may be used again. Its producers retry, and would otherwise take all of the child's time.
+#[derive(Default)]
+struct Rests(SortedMap<u64, Instant>);
+
+impl Rests {
+    fn ask(&mut self, parser: &mut Parser, job: &Job) -> Result<Reply, String> {
+        let Some(source) = &job.source else { return parser.ask(job) };
+        let began = Instant::now();
+        self.0.retain(|_, end| began < *end);
+        if let Some(end) = self.0.get(&source.number) {
+            let seconds = (*end - began).as_secs() + 1;
+            return Err(format!(
+                "The schema is so slow that it rests for {seconds} s, to leave time for others."
+            ));
+        }
+        let reply = parser.ask(job);
+        if let Some(excess) = began.elapsed().checked_sub(parser.time_max / TOLERATED_PART) {
+            self.0.insert(source.number, Instant::now() + REST_FACTOR * excess);
+        }
+        reply
     }
 }
 

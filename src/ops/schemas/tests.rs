@@ -199,6 +199,20 @@ fn a_decoder_that_hangs_is_ended() {
 }
 
 #[test]
+fn a_slow_schema_rests_and_others_go_on() {
+    let arguments = &["--exact", "tests::idle_process"];
+    let parser = Parser { arguments, time_max: Duration::from_secs(1), process: None };
+    let shared = SharedParser::start_with(parser, Duration::from_secs(60)).unwrap();
+    let [slow, other] = [(); 2].map(|()| {
+        PackedSource::new(&ringlog_languages::Source { schema_type: SchemaType::Json, files: Vec::new() })
+    });
+    let ask = |source| shared.ask(Job::new(&Task::CheckJson, Some(source), Vec::new())).unwrap_err();
+    assert!(ask(slow.clone()).ends_with("takes too long."));
+    assert!(ask(slow).starts_with("The schema is so slow that it rests"));
+    assert!(ask(other).ends_with("takes too long."), "the child gets it");
+}
+
+#[test]
 fn a_confined_process_gets_no_more_than_its_memory() {
     const BYTES_MAX: usize = 64 << 20;
     if is_child() {

@@ -78,10 +78,12 @@ impl BatchCheck {
             Some(Compression { codec, .. }) => 4 * per_byte(codec),
             None => 0,
         };
-        let walks_payloads = self.demands.as_ref().is_some_and(|it| it.check_payloads());
-        self.bytes
-            .len()
-            .saturating_mul(per_byte(self.codec) + converting + if walks_payloads { 8 } else { 0 })
+        let walking = if self.checks_payloads() { 8 } else { 0 };
+        self.bytes.len().saturating_mul(per_byte(self.codec) + converting + walking)
+    }
+
+    fn checks_payloads(&self) -> bool {
+        self.demands.as_ref().is_some_and(|it| it.check_payloads())
     }
 
     /// Without `interrupt`, this runs on the shard's thread for long jobs. Only that thread decompresses beyond the
@@ -156,6 +158,8 @@ pub(super) struct BatchChecks {
     schemas: Option<Box<KeptSchemas>>,
     /// The next deferred batch has an ID that this broker may not know yet.
     is_behind: bool,
+    /// The job has left the short lane in order to wait for the confined process.
+    is_waiting: bool,
     /// The invalid records that the results list.
     listed: usize,
 }
@@ -227,7 +231,8 @@ impl BatchChecks {
     }
 
     pub(super) fn end_catching_up(&mut self, context: &Context<'_>, has_succeeded: bool) {
-        self.is_behind = false;
+        // A new job goes on, in the short lane.
+        (self.is_behind, self.is_waiting) = (false, false);
         self.keep(context, if has_succeeded { Freshness::Current } else { Freshness::CutOff });
     }
 
@@ -262,13 +267,19 @@ impl Job for BatchChecks {
         if interrupt.is_some() && check.bytes.len() > SHORT_BYTES_MAX {
             return JobStep::Interrupted;
         }
+        let may_wait = self.is_waiting || interrupt.is_none();
         let schemas = self.schemas.as_deref().map(|KeptSchemas { registry, checker, freshness }| Schemas {
             registry,
             checker: &**checker,
             freshness: *freshness,
+            may_wait,
         });
         let mut result = check.run(interrupt, schemas);
         if matches!(result, Err(BatchError::Interrupted)) {
+            if check.checks_payloads() && !may_wait {
+                self.is_waiting = true;
+                return JobStep::Waits;
+            }
             return JobStep::Interrupted;
         }
         self.is_behind = is_behind(&result);
@@ -276,14 +287,14 @@ impl Job for BatchChecks {
             return JobStep::Done;
         }
         // A wait for the confined process takes no processor time, so it wouldn't end the job's time slice.
-        let may_have_waited = interrupt.is_none() && check.demands.is_some();
+        let may_have_waited = may_wait && check.checks_payloads();
         self.grown_bytes += growth(check, &result);
         self.limit_list(&mut result);
         self.results.push(result);
         if self.results.len() == self.left.len() {
             JobStep::Done
         } else if may_have_waited {
-            JobStep::Interrupted
+            JobStep::Waits
         } else {
             JobStep::More
         }

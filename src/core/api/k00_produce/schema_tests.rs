@@ -1,7 +1,8 @@
-use super::tests::{answers, request};
+use super::tests::{answers, header, request};
 use super::*;
 use crate::testing::Fixture;
 use bytes::Bytes;
+use ringlog_base::job::{Job, JobStep, NEVER};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_payload::{Misfit, PayloadChecker, Shape};
 use ringlog_registry::{Guid, Proposal, Registry, Schema, SchemaKey, Step};
@@ -220,6 +221,22 @@ fn a_compressed_record_is_checked_up_to_the_topics_size_limit() {
 }
 
 #[test]
+fn json_is_checked_outside_of_the_lane_for_long_jobs() {
+    let fixture = fixture(&[("value.schema.validation", "payload")]);
+    let mut checks = BatchChecks::default();
+    fixture.with_context(&header(), |context| {
+        let topic = context.cluster.topic("t").unwrap();
+        for payload in ["{}", "[]"] {
+            let demands = context.schemas.demands(context.cluster, topic);
+            assert!(checks.check(context, topic, None, demands, values(&[framed(1, payload)])).is_none());
+        }
+    });
+    assert_eq!([(); 3].map(|()| checks.step(Some(NEVER))), [JobStep::Waits, JobStep::Waits, JobStep::Done]);
+    let objections = checks.into_results().take(2).map(|it| it.unwrap().objection.is_some());
+    assert_eq!(Vec::from_iter(objections), [false, true]);
+}
+
+#[test]
 fn a_version_that_a_topic_may_hold_is_not_deleted_for_good() {
     let mut fixture = fixture(&[("value.schema.validation", "id")]);
     assert_eq!(produce(&mut fixture, values(&[framed(2, "")])).0, ErrorCode::None);
@@ -236,6 +253,9 @@ fn a_version_that_a_topic_may_hold_is_not_deleted_for_good() {
     assert_eq!(fixture.run(propose(vec![remove("t-value", 100)])), CommandOutcome::Done);
     fixture.configure("t", "value.schema.validation", "id");
     assert_eq!(produce(&mut fixture, values(&[framed(2, "")])).0, ErrorCode::InvalidRecord);
+    fixture.configure("t", "schema.subject.prefix", "t-v");
+    let refusal = format!("{:?}", fixture.run(propose(vec![remove("t-value-x", 4)])));
+    assert!(refusal.contains("A topic with schema.subject.prefix=t-v may hold records"), "{refusal}");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Checks the records of a batch against what their topic demands (`value.schema.validation`), in the pass that
 //! validates the batch.
 //!
-//! Only the helper thread for long jobs may wait for the confined process, which compiles a schema's shape and checks
-//! JSON. Elsewhere a check that needs the process is interrupted, which moves it to that thread.
+//! A confined process compiles a schema's shape and checks JSON. A check that needs it and may not wait is interrupted,
+//! which moves it to the lane for jobs that wait.
 
 use crate::Context;
 use ringlog_base::job::Interrupt;
@@ -92,6 +92,8 @@ pub(super) struct Schemas<'a> {
     pub(super) registry: &'a Registry,
     pub(super) checker: &'a dyn PayloadChecker,
     pub(super) freshness: Freshness,
+    /// Whether this thread may wait for the confined process.
+    pub(super) may_wait: bool,
 }
 
 impl<'a> Schemas<'a> {
@@ -103,7 +105,12 @@ impl<'a> Schemas<'a> {
         } else {
             Freshness::Unknown
         };
-        Schemas { registry: context.cluster.registry(), checker: &*context.schemas.checker, freshness }
+        Schemas {
+            registry: context.cluster.registry(),
+            checker: &*context.schemas.checker,
+            freshness,
+            may_wait: false,
+        }
     }
 }
 
@@ -249,7 +256,7 @@ impl<'a> RecordCheck<'a> {
             Meaning::Shaped(key, shape) => match &**shape {
                 Shape::Avro(shape) => shape.check(&framed.payload),
                 Shape::Protobuf(shape) => shape.check(&framed.indexes, &framed.payload),
-                Shape::Json if self.interrupt.is_some() => return false,
+                Shape::Json if !self.schemas.may_wait => return false,
                 Shape::Json => {
                     let document = Document { index, part, id, bytes: framed.payload.to_vec() };
                     self.document_bytes += size_of::<Document<'_>>() + document.bytes.len();
@@ -292,7 +299,7 @@ impl<'a> RecordCheck<'a> {
                 self.accepted[part as usize].store(key.id, Relaxed);
                 Meaning::Accepted
             }
-            Some(key) if self.interrupt.is_some() => {
+            Some(key) if !self.schemas.may_wait => {
                 checker.cached_shape(registry, &key).map(|it| Meaning::Shaped(key, it))?
             }
             Some(key) => match self.ask(|| checker.shape(registry, &key)) {

@@ -6,6 +6,12 @@ use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordRequirements};
 use ringlog_wire::generated::produce_request::PartitionProduceData;
 
+pub(super) fn header() -> crate::RequestHeader {
+    let client = std::rc::Rc::new(crate::Client::anonymous("h".into(), "PLAINTEXT"));
+
+    crate::RequestHeader { api_key: 0, version: 9, correlation_id: 1, client_id: None, client, bytes: 0 }
+}
+
 pub(super) fn request(acks: i16, batches: &[Bytes]) -> ProduceRequest {
     let data = |(index, batch): (i32, &Bytes)| PartitionProduceData {
         index,
@@ -227,11 +233,8 @@ fn batches_that_a_job_checks_keep_their_order_and_their_errors() {
 #[test]
 fn a_check_that_takes_long_leaves_the_shard_and_a_job_without_time_gives_a_retriable_error() {
     let fixture = fixture();
-    let client = std::rc::Rc::new(crate::Client::anonymous("h".into(), "PLAINTEXT"));
-    let header =
-        crate::RequestHeader { api_key: 0, version: 9, correlation_id: 1, client_id: None, client, bytes: 0 };
     let mut checks = BatchChecks::default();
-    fixture.with_context(&header, |context| {
+    fixture.with_context(&header(), |context| {
         let (topic, stopwatch) = (context.cluster.topic("t").unwrap(), &|| std::time::Duration::from_secs(1));
         assert!(checks.check(context, topic, None, None, batch(Codec::Zstd).build()).is_some());
         let late = Context { stopwatch, refused: Default::default(), room: context.room.clone(), ..*context };

@@ -61,9 +61,14 @@ fn check_removals(state: &ClusterState, edits: &[Edit]) -> Result<(), Refusal> {
             let mut held =
                 removed.iter().filter(|(subject, _)| demand.covers(subject)).flat_map(|(_, keys)| keys);
             if let Some(key) = held.find(|key| !demand.accepts(&after, key)) {
+                // Rights on a subject say nothing about a topic that has chosen it by a prefix, so that one isn't named.
+                let which = match topic.subject_prefix() {
+                    Some(prefix) => format!("A topic with {}={prefix}", SCHEMA_KEYS[2]),
+                    None => format!("The topic {}", topic.name),
+                };
                 return Err(Refusal::Conflict(format!(
-                    "The topic {} may hold records with the ID {}. Delete the topic first, or turn its {} off.",
-                    topic.name, key.id, demand.setting
+                    "{which} may hold records with the ID {}. Delete the topic first, or turn its {} off.",
+                    key.id, demand.setting
                 )));
             }
         }
