@@ -9,6 +9,7 @@
 use super::entry::{NO_LEADER, PartitionEntry, Topic, without};
 use super::record::MetadataRecord;
 use super::state::ClusterState;
+use super::version::MetadataVersion;
 use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
 
 /// How to choose the leader if several replicas are eligible.
@@ -36,6 +37,8 @@ pub(super) struct ChangeContext<'a> {
     /// A broker that may have lost acknowledged records.
     pub(super) lossy: Option<NodeId>,
     pub(super) election: Election,
+    /// Whether all nodes can read `PartitionEntry::departed`.
+    pub(super) notes_departures: bool,
 }
 
 /// A partition entry while its new state is being derived.
@@ -58,6 +61,7 @@ pub(super) fn derive_entry(
     draft.drop_non_replicas();
     draft.update_elr();
     draft.elect();
+    draft.note_departures();
     draft.raise_epochs()
 }
 
@@ -171,7 +175,8 @@ impl Draft<'_> {
         }
         let unclean = self.context.election == Election::Unclean;
         let any = || {
-            let last_known = self.entry.last_known_elr.iter().copied().find(|node| self.is_available(*node));
+            let ranked = self.entry.departed.iter().chain(&self.entry.last_known_elr);
+            let last_known = ranked.copied().find(|node| self.is_available(*node));
             // An offline replica is the last resort. If its directory is gone, it begins an empty log.
             let offline = || self.entry.offline.iter().copied().find(|node| (self.context.active)(*node));
             last_known.or_else(|| self.first_active(&self.entry.replicas)).or_else(offline)
@@ -194,6 +199,21 @@ impl Draft<'_> {
             self.entry.elr.clear();
             self.entry.last_known_elr.clear();
         }
+    }
+
+    /// Puts the replicas that leave the ISR in front of those that left earlier, with their leader first.
+    fn note_departures(&mut self) {
+        if !self.context.notes_departures {
+            return;
+        }
+        let (was, entry) = (self.was, &self.entry);
+        let mut departed = Vec::new();
+        for node in [was.leader].iter().chain(&was.isr).chain(&entry.departed) {
+            if entry.replicas.contains(node) && !entry.isr.contains(node) && !entry.offline.contains(node) {
+                push_new(&mut departed, *node);
+            }
+        }
+        self.entry.departed = departed;
     }
 
     /// Raises the partition epoch, and the leader epoch if the leader changes or replicas are removed. A removed
@@ -241,7 +261,9 @@ impl ClusterState {
         let active = |node| overrides.active.map_or_else(|| self.is_active(node), |active| active(node));
         let yields = |node| self.leads_last(node) || overrides.demoted == Some(node);
         let (lossy, election) = (overrides.lossy, overrides.election);
-        let context = ChangeContext { min_isr, active: &active, yields: &yields, lossy, election };
+        let notes_departures = self.metadata_version() >= MetadataVersion::V0_5;
+        let context =
+            ChangeContext { min_isr, active: &active, yields: &yields, lossy, election, notes_departures };
         let entry = derive_entry(was, wish, context)?;
         Some(MetadataRecord::PartitionChange { topic: topic.id, partition, entry })
     }

@@ -69,6 +69,8 @@ enums! {
         10 Broker { id, entry: OneListener } if OneListener::fits(&entry.endpoints),
         11 BrokerState { id, fenced, shutting_down },
         12 RemoveBroker { id },
+        102 Partition { topic, entry: WithDeparted } if !entry.departed.is_empty(),
+        103 PartitionChange { topic, partition, entry: WithDeparted } if !entry.departed.is_empty(),
         13 Partition { topic, entry } if entry.unclean_epoch.is_none() && entry.offline.is_empty(),
         14 PartitionChange { topic, partition, entry } if entry.unclean_epoch.is_none() && entry.offline.is_empty(),
         15 Voters { voters },
@@ -235,7 +237,8 @@ structs! {
     TopicPartition { topic, partition }
     Topic { name, id, configs, partitions }
     PartitionEntry {
-        leader, leader_epoch, partition_epoch, replicas, isr, elr, last_known_elr, adding, removing, unclean_epoch: Absent, offline: Absent
+        leader, leader_epoch, partition_epoch, replicas, isr, elr, last_known_elr, adding, removing, unclean_epoch: Absent, offline: Absent,
+        departed: Absent
     }
     Endpoint { listener, host, port }
     BrokerEntry { epoch, incarnation, endpoints, peer, rack: Nullable, shards, fenced, shutting_down, resumed_epoch }
@@ -297,6 +300,8 @@ struct ErrorLast;
 struct Unclean;
 /// A partition with offline replicas.
 struct WithOffline;
+/// `WithOffline`, and then the replicas that have left the ISR.
+struct WithDeparted;
 /// The command inside `ForUser`. Deeper nesting is refused, so no input can overflow the stack.
 struct Single;
 
@@ -380,6 +385,13 @@ values! {
     }, |r| {
         let (entry, unclean_epoch) = (Metadata::get(r)?, Some(LeaderEpoch(r.i32()?)).filter(|it| it.0 >= 0));
         Ok(PartitionEntry { unclean_epoch, offline: Metadata::get(r)?, ..entry })
+    };
+    PartitionEntry as WithDeparted: |w, it| {
+        <WithOffline as Codec<PartitionEntry>>::put(w, it);
+        Metadata::put(w, &it.departed);
+    }, |r| {
+        let entry: PartitionEntry = WithOffline::get(r)?;
+        Ok(PartitionEntry { departed: Metadata::get(r)?, ..entry })
     };
     Vec<Result<(), CommandError>> as ErrorLast:
         |w, it| w.list(it, |w, result| Metadata::put(w, &result.clone().err())),

@@ -34,8 +34,8 @@ pub struct PartitionEntry {
     /// Eligible leader replicas (ELR): replicas whose removal left the ISR below `min.insync.replicas`. No records are
     /// acknowledged in that state, so these replicas still have every acknowledged record.
     pub elr: Vec<NodeId>,
-    /// Replicas that once were in the ISR or the ELR but may have lost records since. The candidates for an unclean
-    /// election, the best first.
+    /// Replicas that once were in the ISR or the ELR but may have lost records since. An unclean election takes
+    /// them in this order, after `departed`.
     pub last_known_elr: Vec<NodeId>,
     /// Replicas that a reassignment adds; part of `replicas`.
     pub adding: Vec<NodeId>,
@@ -46,6 +46,9 @@ pub struct PartitionEntry {
     pub unclean_epoch: Option<LeaderEpoch>,
     /// Replicas whose log directory is offline or gone (KIP-858). They neither lead nor are in sync, but may be in the ELR.
     pub offline: Vec<NodeId>,
+    /// Replicas that have left the ISR and still have their logs, the latest first. That one has the most acknowledged
+    /// records, so an unclean election prefers it.
+    pub departed: Vec<NodeId>,
 }
 
 impl PartitionEntry {
@@ -64,6 +67,7 @@ impl PartitionEntry {
             removing: Vec::new(),
             unclean_epoch: None,
             offline: Vec::new(),
+            departed: Vec::new(),
         }
     }
 

@@ -217,6 +217,7 @@ mod tests {
             adding: vec![node(4)],
             removing: vec![node(5)],
             offline: Vec::new(),
+            departed: Vec::new(),
         };
         let broker = BrokerEntry {
             epoch: BrokerEpoch(17),
@@ -296,14 +297,22 @@ mod tests {
     }
 
     #[test]
-    fn offline_replicas_round_trip() {
-        let mark = |mut record| {
-            let MetadataRecord::Partition { entry, .. } = &mut record else { return None };
-            entry.offline = vec![NodeId(3)];
-            Some(record)
-        };
-        let records: Vec<_> = samples().into_iter().filter_map(mark).collect();
-        assert!(!check(records, MetadataRecord::encode, MetadataRecord::decode).is_empty());
+    fn offline_and_departed_replicas_round_trip() {
+        for (offline, departed) in
+            [(&[NodeId(3)][..], &[][..]), (&[], &[NodeId(2)]), (&[NodeId(3)], &[NodeId(2)])]
+        {
+            let mark = |mut record| {
+                let (MetadataRecord::Partition { entry, .. } | MetadataRecord::PartitionChange { entry, .. }) =
+                    &mut record
+                else {
+                    return None;
+                };
+                (entry.offline, entry.departed) = (offline.to_vec(), departed.to_vec());
+                Some(record)
+            };
+            let records: Vec<_> = samples().into_iter().filter_map(mark).collect();
+            assert!(!check(records, MetadataRecord::encode, MetadataRecord::decode).is_empty());
+        }
     }
 
     #[test]

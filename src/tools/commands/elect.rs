@@ -144,7 +144,7 @@ async fn unclean_losses(
     losses.insert(
         0,
         format!(
-            "records that only stopped brokers or missing disks have, in {count} of {}:",
+            "records that the new leader lacks, which is the running replica that was in sync last, in {count} of {}:",
             named("topic", &names)
         ),
     );

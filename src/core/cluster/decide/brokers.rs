@@ -246,11 +246,15 @@ enum Disk {
 fn drop_lossy_replica(state: &ClusterState, id: NodeId, disk: Disk) -> Vec<MetadataRecord> {
     // An older program would begin an empty log, and report the replica as online.
     let may_wait = state.metadata_version() >= MetadataVersion::V0_5;
-    let concerned =
-        state.partitions().filter(|(_, _, entry)| entry.isr.contains(&id) || entry.elr.contains(&id));
+    let is_complete = |entry: &PartitionEntry| entry.isr.contains(&id) || entry.elr.contains(&id);
+    let concerned = state
+        .partitions()
+        .filter(|(_, _, entry)| is_complete(entry) || disk != Disk::Kept && entry.departed.contains(&id));
     let change = |(topic, partition, was): (_, _, &PartitionEntry)| {
         let (mut wish, mut lossy) = (was.clone(), None);
+        wish.departed.retain(|node| *node != id || disk == Disk::Kept);
         match disk {
+            _ if !is_complete(was) => {}
             Disk::Kept if was.isr.is_empty() && was.elr == [id] => return None,
             Disk::Kept => lossy = Some(id),
             _ if !may_wait || !was.isr.is_empty() => lossy = Some(id),

@@ -34,6 +34,7 @@ pub(super) fn yield_leadership(
             (entry.leader, entry.isr) = (successor, vec![successor]);
             let needs_others = state.min_insync_replicas(topic) > 1;
             entry.elr = if needs_others { without(&was.elr, &[successor]) } else { Vec::new() };
+            entry.departed = without(&was.departed, &[successor]);
             entry.last_known_elr = without(&was.last_known_elr, &[successor]);
         }
         Some(MetadataRecord::PartitionChange { topic: key.topic, partition: key.partition, entry })

@@ -146,6 +146,22 @@ fn a_fenced_broker_leaves_the_isr_and_an_in_sync_replica_takes_over() {
 }
 
 #[test]
+fn an_unclean_election_takes_the_replica_that_was_in_sync_last_and_has_its_disk() {
+    for (order, has_lost_its_disk, leader) in
+        [([1, 2, 3], false, 2), ([2, 1, 3], false, 1), ([1, 2, 3], true, 1)]
+    {
+        let mut it = Cluster::new(3, &[1, 2, 3], 1);
+        it.run(Command::RaiseVersion { version: crate::MetadataVersion::V0_5, validate_only: false });
+        it.fence(&order);
+        it.restart(1, true);
+        it.restart(2, !has_lost_its_disk);
+        it.unfence(&[1, 2]);
+        assert_eq!(it.elect(true), Ok(true));
+        it.assert(leader, &[leader], &[], &[]);
+    }
+}
+
+#[test]
 fn a_replica_that_leaves_an_isr_below_the_minimum_joins_the_elr() {
     let mut it = Cluster::new(3, &[1, 2, 3], 2);
     it.fence(&[1]);
