@@ -73,6 +73,14 @@ fn markers_and_aborted_records_never_wait() {
         assert_eq!(producer.end(committed), ErrorCode::None);
     }
     expect_lag(&cluster, 6);
+    cluster.expect("config alter --group jobs --set share.isolation.level=read_committed", "");
+    cluster.expect("config alter --group jobs --set share.auto.offset.reset=earliest", "");
+    cluster.expect("consume t --share jobs -n 1", "");
+    wait_for("the queue's lag", || {
+        let shown: Value = serde_json::from_slice(&cluster.run("group lag jobs --json", "").stdout).ok()?;
+        (shown["lag"] == 5).then_some(())
+    });
+    cluster.expect("group delete jobs", "");
     // The records of an open transaction wait until it is aborted.
     commit(&cluster, 12);
     producer.write_to("t", "open");

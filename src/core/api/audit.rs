@@ -90,7 +90,7 @@ fn of_group(state: &ClusterState, op: &GroupOp) -> Option<Entry> {
 
 fn of_share(state: &ClusterState, call: &Call<ShareOp>) -> Option<Entry> {
     let ShareOp::Forward(ShareRequest::Intervene(it)) = &call.op else { return None };
-    let action = if it.action == RecordAction::Release { "release-records" } else { "remove-records" };
+    let action = if it.action == RecordAction::Remove { "remove-records" } else { "release-records" };
     let details =
         json!({ "partition": state.partition_name(call.partition), "from": it.from, "upto": it.upto });
     Some(Entry::change(action, &it.group, details))

@@ -82,7 +82,7 @@ fn failing(group: &[ShareStatus]) -> Option<Finding> {
     let (what, level) = if given_up > 0 {
         advice += &format!(
             " `ringlog group pause {word}` stops that. Records without deliveries left are parked, and `ringlog group \
-             release {word} {}` delivers them again. `{alter} errors.deadletterqueue.topic.name=TOPIC` keeps rejected \
+             release {word} {} --parked` delivers them again. `{alter} errors.deadletterqueue.topic.name=TOPIC` keeps rejected \
              records too.",
             part.first.topic,
             word = part.word
@@ -111,7 +111,7 @@ fn parked(group: &[ShareStatus]) -> Option<Finding> {
         "They have used up their deliveries, and wait until retention deletes them.",
         format!(
             "`ringlog group records {word} --state parked` lists them. Deliver them again with `ringlog group release \
-             {word} {topic}:PARTITION@OFFSET`, or drop them with `ringlog group remove`."
+             {word} {topic} --parked`, or drop them by their offsets with `ringlog group remove`."
         ),
     ))
 }

@@ -33,6 +33,7 @@ enums! {
     RecordAction {
         0 Release,
         1 Remove,
+        2 ReleaseParked,
     }
 }
 

@@ -154,6 +154,8 @@ pub enum RecordAction {
     Release = 0,
     /// Finishes them, without dead letters.
     Remove = 1,
+    /// Gives the parked ones their deliveries again.
+    ReleaseParked = 2,
 }
 
 impl RecordAction {
@@ -166,6 +168,7 @@ impl RecordAction {
                     "the held, delayed and parked records of {records} will be delivered now, even if their jobs still run"
                 )
             }
+            RecordAction::ReleaseParked => format!("the parked records of {records} will be delivered again"),
             RecordAction::Remove => {
                 format!(
                     "the unfinished records of {records} will count as finished, without a delivery or a dead letter"

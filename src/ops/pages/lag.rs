@@ -74,8 +74,10 @@ pub(crate) struct GroupLag {
 impl GroupLag {
     /// The part that a user may see, if the user may see the group.
     pub(crate) fn within(mut self, group: &str, sight: &Sight) -> Option<Self> {
+        let all = self.partitions.len() + self.shared.len();
         self.partitions.retain(|it| sight.has_topic(&it.commit.topic));
         self.shared.retain(|it| sight.has_topic(&it.topic));
+        self.is_cut |= self.partitions.len() + self.shared.len() < all;
         sight.has_group(group).then_some(self)
     }
 

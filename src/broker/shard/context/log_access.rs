@@ -108,6 +108,9 @@ pub trait ShareLog {
     /// The offsets, size and retention limits of a log. `None` unless this broker is the partition's active leader.
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
+    /// The records from an offset on, as the lag of a consumer group counts them. `None` unless this broker leads the log.
+    fn records_from(&self, key: TopicPartition, from: Offset) -> Option<u64>;
+
     /// If a read from an offset would wait for the object store, returns that wait.
     fn download(self: Rc<Self>, key: TopicPartition, from: Offset) -> Option<BoxedLocal<()>>;
 

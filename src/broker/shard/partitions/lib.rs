@@ -197,7 +197,11 @@ impl Partitions {
     }
 
     pub fn share_log(&self) -> Rc<dyn ShareLog> {
-        Rc::new(share_log::ShareLogs { replicas: self.replicas.clone(), reader: self.reader.clone() })
+        Rc::new(share_log::ShareLogs {
+            replicas: self.replicas.clone(),
+            reader: self.reader.clone(),
+            lags: self.lags.clone(),
+        })
     }
 
     pub fn mirror_log(&self) -> Rc<dyn MirrorLog> {

@@ -1,5 +1,6 @@
 //! Lets share partitions follow and read the logs that this shard leads.
 
+use super::lags::Lags;
 use super::reader::{Found, ReadError, Reader, Wanted};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, TopicPartition};
@@ -18,6 +19,7 @@ const READ_OFFSETS_MAX: Offset = 1 << 16;
 pub(super) struct ShareLogs {
     pub(super) replicas: Rc<Replicas>,
     pub(super) reader: Rc<Reader>,
+    pub(super) lags: Rc<Lags>,
 }
 
 /// The offset of each abort marker, by the producer and the first offset of its transaction.
@@ -52,6 +54,10 @@ impl ShareLog for ShareLogs {
             replica.log().epoch(),
             LogBounds { start, last_stable, high_watermark: replica.log().high_watermark() },
         ))
+    }
+
+    fn records_from(&self, key: TopicPartition, from: Offset) -> Option<u64> {
+        Some(self.lags.position(key, from)?.lag?.records.unsigned_abs())
     }
 
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs> {

@@ -210,8 +210,15 @@ impl Observer {
     }
 
     pub(super) fn status(&self, hosted: &Hosted, problems: Problems) -> Option<ShareStatus> {
-        let (progress, counts, visible_end, is_paused) =
+        let (mut progress, counts, visible_end, is_paused) =
             hosted.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
+        let unread = hosted.look(|it| it.unread())?;
+        if !unread.is_empty()
+            && let Some(records) = self.site.log.records_from(self.site.key, unread.start)
+        {
+            // Markers, aborted records and the gaps of compaction are no work.
+            progress.lag -= (unread.end - unread.start).unsigned_abs().saturating_sub(records);
+        }
         let limits = hosted.look(|it| (it.settings().lock_ms, it.settings().deliveries_max))?;
         let end = self.site.log.watch(self.site.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);
         let waiting =

@@ -56,8 +56,12 @@ fn intervene(context: &Context<'_>, group: Str, chosen: &ChosenRecords) -> Resul
     context.authorize_topic(AclOperation::Read, &chosen.topic_name)?;
     let partition = resolve_by_name(context, &chosen.topic_name, PartitionIndex(chosen.partition_index))?;
     let (from, upto) = (chosen.start_offset, chosen.end_offset);
-    let action =
-        [RecordAction::Release, RecordAction::Remove].into_iter().find(|it| *it as i8 == chosen.action);
+    // An older leader couldn't read the call.
+    let parks = context.cluster.metadata_version() >= ringlog_cluster::MetadataVersion::V0_5;
+    let mut actions = [RecordAction::Release, RecordAction::Remove]
+        .into_iter()
+        .chain(parks.then_some(RecordAction::ReleaseParked));
+    let action = actions.find(|it| *it as i8 == chosen.action);
     let action = action.filter(|_| (0..=upto).contains(&from)).ok_or(ErrorCode::InvalidRequest)?;
     let list = call(context, &group, GroupAction::ListOffsets);
     Ok(crate::group::send_calls(vec![list], move |context, mut replies| {

@@ -51,7 +51,8 @@ impl SharePartition {
         if known.is_empty() {
             return Ok(changed);
         }
-        for (held, state) in self.unfinished.in_phase(Phase::Acquired, known.clone()) {
+        let taken = if action == RecordAction::ReleaseParked { 0..0 } else { known.clone() };
+        for (held, state) in self.unfinished.in_phase(Phase::Acquired, taken) {
             let (member, until_ms) = (self.holders.holder(state.holder).member, state.value);
             let room = REVOKED_MAX.saturating_sub(self.revoked.len());
             self.revoked.extend(held.take(room).map(|offset| ((member, offset), until_ms)));
@@ -66,20 +67,20 @@ impl SharePartition {
                     timed.insert(chunk_of(offsets.start));
                     Some(state.deliveries)
                 }
-                (RecordAction::Release, Phase::Parked) => Some(0),
+                (_, Phase::Parked) => Some(0),
                 (RecordAction::Release, phase) if state.due_ms().is_some() => {
                     timed.insert(chunk_of(offsets.start));
                     changed += count(&offsets);
                     return Some(state.to(phase, 0));
                 }
-                (RecordAction::Release, _) => return Some(state),
+                _ => return Some(state),
             };
             changed += count(&offsets);
             deliveries.map(|deliveries| State { deliveries, ..State::NEW })
         });
         self.storing.changed_times.extend(timed);
         // A parked record has given up its place among the records of its key.
-        if action == RecordAction::Release
+        if action != RecordAction::Remove
             && self.settings.is_ordered
             && self.unfinished.count(Phase::Parked) < parked
         {

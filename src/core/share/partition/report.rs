@@ -49,7 +49,7 @@ impl SharePartition {
         let is_full = if self.needs_scans() { self.scan_room() == 0 } else { self.room() == 0 };
         ShareProgress {
             start: self.start(),
-            lag: self.unfinished.total() + count(&(self.end..self.log.high_watermark)),
+            lag: self.unfinished.total() + count(&self.unread()),
             locks: in_phase(Phase::Acquired),
             delayed: in_phase(Phase::Delayed),
             blocked: in_phase(Phase::Blocked),
@@ -57,6 +57,12 @@ impl SharePartition {
             parked: in_phase(Phase::Parked),
             is_full: is_full && (self.end < self.visible_end() || in_phase(Phase::Unscanned) > 0),
         }
+    }
+
+    /// The offsets that the group hasn't reached. `progress` takes each of them for a record.
+    #[must_use]
+    pub fn unread(&self) -> std::ops::Range<Offset> {
+        self.end..self.log.high_watermark
     }
 
     #[must_use]

@@ -68,7 +68,13 @@ pub enum GroupCommand {
     /// This uses up no delivery, and also works while no member runs. A record still waits for the earlier records of
     /// its key. If the leader can't read all headers up to the last record within two seconds, it releases nothing;
     /// repeat the command.
-    Release(ChangeRecords),
+    Release {
+        #[command(flatten)]
+        records: ChangeRecords,
+        /// Release only the parked ones among the records.
+        #[arg(long)]
+        parked: bool,
+    },
     /// Let a share group skip chosen records, or all that wait. Members may be running. Other groups still get the records.
     ///
     /// The records get no dead letters. The first one may be up to a million offsets ahead of the group.
@@ -177,7 +183,7 @@ impl GroupCommand {
             | GroupCommand::Pause { brokers, .. }
             | GroupCommand::Resume { brokers, .. }
             | GroupCommand::Records(ListRecords { brokers, .. })
-            | GroupCommand::Release(ChangeRecords { brokers, .. })
+            | GroupCommand::Release { records: ChangeRecords { brokers, .. }, .. }
             | GroupCommand::Remove(ChangeRecords { brokers, .. })
             | GroupCommand::Letters(ListLetters { brokers, .. })
             | GroupCommand::SkipLetters(SkipLetters { brokers, .. })
@@ -199,7 +205,10 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
         GroupCommand::Records(flags) => queue::records(session, flags).await,
         GroupCommand::Pause { group, .. } => queue::set_paused(session, group, true).await,
         GroupCommand::Resume { group, .. } => queue::set_paused(session, group, false).await,
-        GroupCommand::Release(flags) => queue::change(session, flags, RecordAction::Release).await,
+        GroupCommand::Release { records, parked } => {
+            let action = if *parked { RecordAction::ReleaseParked } else { RecordAction::Release };
+            queue::change(session, records, action).await
+        }
         GroupCommand::Remove(flags) => queue::change(session, flags, RecordAction::Remove).await,
         GroupCommand::Letters(flags) => letters::list(session, flags).await,
         GroupCommand::Replay(flags) => letters::replay(session, flags).await,
@@ -294,11 +303,18 @@ async fn stored_offsets(
     Ok((kind, kind.offsets(session, name).await?))
 }
 
+/// Brokers leave out the topics that a user may not describe, so such a group may be far behind.
+const NO_PARTITION: &str = "the group has no partition, or none that you may see";
+
 /// Reports a group's lag, without its state and members.
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let (stale, info) = (session.staleness().await?, members::describe(session, name).await?);
-    let lag::GroupLag { total, tables, mut problems } =
+    let lag::GroupLag { mut total, tables, mut problems } =
         GroupKind::of(&info).lag(session, name, &info).await?;
+    if tables.iter().all(|it| it.rows.is_empty()) {
+        total = TotalLag::from(None);
+        problems.push(NO_PARTITION.to_owned());
+    }
     if problems.is_empty() && total.records.exact().is_none() {
         let why =
             "the group has no position there yet, or their topic is a mirror's copy that isn't promoted";

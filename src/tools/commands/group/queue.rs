@@ -87,6 +87,7 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     let members: SortedMap<MemberKey, String> =
         info.members.iter().map(|it| (MemberKey::of(&it.id), it.text())).collect();
     let mut positions = share::positions(session, &flags.group, flags.limit).await?;
+    let mut problems = Vec::from_iter(positions.is_empty().then(|| super::NO_PARTITION.to_owned()));
     positions.retain(|place, _| flags.topic.is_empty() || flags.topic.iter().any(|it| it.matches(place)));
     for position in positions.values_mut() {
         position.details.records.retain(|it| flags.state.is_none_or(|state| state as i8 == it.state));
@@ -94,7 +95,7 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     let listed =
         positions.iter().flat_map(|(place, it)| it.details.records.iter().map(move |it| (place, it.offset)));
     let keys = Keys::read(session, listed.filter(|_| !flags.no_keys).collect()).await;
-    let (mut table, mut problems) = (Table::new("records", COLUMNS), Vec::new());
+    let mut table = Table::new("records", COLUMNS);
     for (place, position) in &positions {
         if position.start_offset >= 0 && position.details.locks < 0 {
             problems
@@ -178,6 +179,7 @@ pub(super) async fn change(
     }
     let (confirm, fact, kind) = match action {
         RecordAction::Release => (flags.confirm.without_loss(), "released", "held, delayed or parked"),
+        RecordAction::ReleaseParked => (flags.confirm.without_loss(), "released", "parked"),
         RecordAction::Remove => (flags.confirm.clone(), "removed", "unfinished"),
     };
     if let Some(preview) = confirm.review(session, &format!("group {group}"), &steps).await? {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::call::Presence;
-use crate::call::RecordAction::{Release, Remove};
+use crate::call::RecordAction::{Release, ReleaseParked, Remove};
 
 #[test]
 fn a_member_finishes_its_other_records_after_an_operator_has_taken_some() {
@@ -112,6 +112,15 @@ fn a_record_without_deliveries_is_parked_until_an_operator_releases_it() {
         assert_eq!(it.fetch(1, 1), [(0, 0, 1)]);
         assert_eq!(it.fetch(2, 1).is_empty(), is_ordered);
     }
+}
+
+#[test]
+fn a_release_of_the_parked_records_leaves_the_others_alone() {
+    let mut it = with_parked_record(false);
+    assert_eq!(it.fetch(1, 2), [(1, 2, 1)]);
+    assert_eq!(it.partition.intervene(0, ReleaseParked, &(0..10)), Ok(1));
+    assert_eq!(it.fetch(2, 2), [(0, 0, 1), (3, 3, 1)]);
+    it.ack(1, 1, 2, ACCEPT).unwrap();
 }
 
 #[test]
