@@ -81,6 +81,12 @@ impl Facts {
         all.filter(|id| !self.nodes.contains_key(id)).collect()
     }
 
+    /// Whether more than half of the voters have answered.
+    pub(crate) fn has_majority(&self) -> bool {
+        let voters = &self.layout.voters;
+        voters.iter().filter(|id| self.nodes.contains_key(id)).count() * 2 > voters.len()
+    }
+
     /// The brokers that haven't answered, although they count as running.
     pub(crate) fn unheard(&self) -> Vec<i32> {
         self.silent().into_iter().filter(|id| self.is_active(*id)).collect()

@@ -340,14 +340,14 @@ fn unassigned(group: &str, readings: &[&Reading], uncommitted: &[&Reading]) -> O
 fn abandoned(group: &str, readings: &[&Reading]) -> Option<Finding> {
     // Consumers that assign their partitions themselves commit without being members.
     let is_committing = |it: &&Reading| it.progress.standing_ms < ABANDONED_MS;
-    let waiting: Vec<&Reading> = readings.iter().copied().filter(|it| stands(it, ABANDONED_MS)).collect();
-    (!waiting.is_empty() && !readings.iter().any(is_committing)).then(|| {
+    let lagging: Vec<&Reading> = readings.iter().copied().filter(|it| lag(it) > 0).collect();
+    (readings.iter().any(|it| stands(it, ABANDONED_MS)) && !readings.iter().any(is_committing)).then(|| {
         Kind::GroupAbandoned
             .warning(
                 format!(
                     "Group {group} has no members, and its lag is {} in {}.",
                     records(readings),
-                    partitions(&waiting)
+                    partitions(&lagging)
                 ),
                 ABANDONED_EFFECT,
                 "If the consumers should be running, start them.",

@@ -108,9 +108,7 @@ fn no_controller(facts: &Facts) -> Option<Finding> {
     }
     without.first()?;
     // A node may still name a controller that has lost its majority.
-    let voters = &facts.layout.voters;
-    let has_majority = voters.iter().filter(|id| facts.nodes.contains_key(id)).count() * 2 > voters.len();
-    if without.len() < facts.nodes.len() && has_majority {
+    if without.len() < facts.nodes.len() && facts.has_majority() {
         let finding = Kind::NoController.error(
             format!(
                 "{} can't reach the active controller, although other nodes can.",

@@ -35,7 +35,20 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     }
     let (mut explained, mut behind) = (SortedMap::<usize, Effects>::new(), SortedMap::<i32, Effects>::new());
     let mut unelected = Effects::default();
+    let lost_quorum =
+        found.iter().position(|it| it.kind == Kind::NoController).filter(|_| !facts.has_majority());
+    let (silent, mut stuck) = (facts.silent(), PartitionNames::default());
     for (topic, partition) in facts.partitions() {
+        // Without a controller, the layout still has the silent brokers as leaders and as in sync.
+        if let Some(index) = lost_quorum {
+            if partition.leader.is_some_and(|id| silent.contains(&id)) {
+                explained.entry(index).or_default().leaderless.add(&topic.name, partition.index);
+                continue;
+            } else if partition.leader.is_some() && partition.in_sync.iter().any(|id| silent.contains(id)) {
+                stuck.add(&topic.name, partition.index);
+                continue;
+            }
+        }
         let absent = absent(partition);
         let known: SortedSet<usize> = absent.iter().filter_map(|id| causes.get(id).copied()).collect();
         for index in &known {
@@ -51,6 +64,13 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     }
     for (index, effects) in explained {
         effects.add_to(&mut found[index]);
+    }
+    if let Some(index) = lost_quorum.filter(|_| stuck.count > 0) {
+        let what = counted(&stuck, "waits", "wait");
+        found[index].effect += &format!(
+            " {what} for a replica that doesn't answer, so producers with acks=all time out: {stuck}."
+        );
+        found[index].is_outage = true;
     }
     for (id, effects) in behind {
         found.push(follower_behind(facts, id, &effects));
@@ -135,6 +155,7 @@ impl<'a> Effects<'a> {
             let what = counted(leaderless, "has no leader", "have no leader");
             finding.effect += &format!(" {what}, so clients can neither write nor read: {leaderless}.");
             finding.advice += match self.has_outdated_replica {
+                _ if finding.kind == Kind::NoController => "",
                 true => {
                     " Only if the disks of the complete replicas are lost for good, `ringlog cluster elect --unclean --topic TOPIC` lets \
                      an outdated replica lead, and the newest records are lost."

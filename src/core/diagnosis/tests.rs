@@ -139,6 +139,9 @@ fn a_node_without_a_controller_is_told_apart_from_a_lost_quorum() {
     assert_eq!(only(&facts, Kind::NoController, Level::Error, &["Node 1 can't reach"]).brokers, [1]);
     facts.nodes.retain(|id, _| *id == 1);
     only(&facts, Kind::NoController, Level::Error, &["lost its majority", "Start nodes 2 and 3"]);
+    only(&facts, Kind::NoController, Level::Error, &["producers with acks=all time out"]);
+    facts.layout.topics[0].partitions[0].leader = Some(2);
+    only(&facts, Kind::NoController, Level::Error, &["clients can neither write nor read"]);
     facts.layout.voters = vec![2, 3, 4];
     facts.nodes.insert(4, Vec::new());
     only(&facts, Kind::NoController, Level::Error, &["lost its majority", "Start nodes 2 and 3"]);
