@@ -52,7 +52,12 @@ impl Conductor {
             phase,
             series: Series::new(usize::from(load.threads)),
             steady: SteadyStateDetector::default(),
-            resources: ResourceMonitor::new(&load.pids, &load.disk, &load.metrics),
+            resources: ResourceMonitor::new(
+                &load.pids,
+                &load.disk,
+                &load.metrics,
+                &load.security.page_login(),
+            ),
             warmup: load.warmup,
             duration: nanos(load.duration),
             sink,

@@ -64,7 +64,7 @@ pub(super) async fn run(
     let shared = Rc::new(RefCell::new(ShareRun {
         ledger: DeliveryLedger::new(ends, plan.is_ordered),
         by_member: vec![0; plan.members],
-        monitor: ResourceMonitor::new(&load.pids, "", &[]),
+        monitor: ResourceMonitor::new(&load.pids, "", &[], &load.security.page_login()),
         ..ShareRun::default()
     }));
     for number in 0..plan.members {

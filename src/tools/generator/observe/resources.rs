@@ -3,6 +3,7 @@
 
 use super::stages::{StageReader, StageTimes, merge};
 use ringlog_base::SortedMap;
+use ringlog_rt::PageLogin;
 
 /// Clock ticks per second in /proc/PID/stat (`USER_HZ`), which Linux reports as 100 on every machine.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -70,7 +71,7 @@ impl ResourceMonitor {
     /// Watches these processes, this disk (all disks if the name is empty) and these metrics pages. Returns `None` if
     /// there is nothing to watch.
     #[must_use]
-    pub fn new(pids: &[u32], disk: &str, metrics: &[String]) -> Option<Self> {
+    pub fn new(pids: &[u32], disk: &str, metrics: &[String], login: &PageLogin) -> Option<Self> {
         if pids.is_empty() && disk.is_empty() && metrics.is_empty() {
             return None;
         }
@@ -79,7 +80,7 @@ impl ResourceMonitor {
             disk: disk.to_owned(),
             cpu_before: SortedMap::new(),
             disk_before: None,
-            stage_readers: metrics.iter().map(|source| StageReader::new(source)).collect(),
+            stage_readers: metrics.iter().map(|source| StageReader::new(source, login)).collect(),
         };
         monitor.read();
         Some(monitor)
@@ -195,9 +196,10 @@ mod tests {
 
     #[test]
     fn this_process_can_be_watched() {
-        let mut monitor = ResourceMonitor::new(&[std::process::id()], "", &[]).unwrap();
+        let mut monitor =
+            ResourceMonitor::new(&[std::process::id()], "", &[], &PageLogin::default()).unwrap();
         let seen = monitor.read();
         assert!(seen.alive == 1 && seen.rss_bytes > 0 && seen.threads > 0);
-        assert!(ResourceMonitor::new(&[], "", &[]).is_none());
+        assert!(ResourceMonitor::new(&[], "", &[], &PageLogin::default()).is_none());
     }
 }

@@ -1,7 +1,7 @@
 //! Finds out how long requests spend in each stage of a Ringlog broker, by reading its metrics page periodically.
 
 use ringlog_base::SortedMap;
-use ringlog_rt::get_page;
+use ringlog_rt::{PageLogin, get_page};
 use std::io;
 use std::time::Duration;
 
@@ -95,18 +95,19 @@ pub(super) fn merge(sum: &mut StageTimes, more: &StageTimes) {
 /// Reads the metrics page of one broker periodically.
 pub(super) struct StageReader {
     source: String,
+    login: PageLogin,
     previous: Option<StageTimes>,
 }
 
 impl StageReader {
-    pub(super) fn new(source: &str) -> Self {
-        StageReader { source: source.to_owned(), previous: None }
+    pub(super) fn new(source: &str, login: &PageLogin) -> Self {
+        StageReader { source: source.to_owned(), login: login.clone(), previous: None }
     }
 
     /// Returns the times since the last reading. If the broker doesn't respond, the next reading covers that time as
     /// well.
     pub(super) fn read(&mut self) -> StageTimes {
-        let Ok(now) = read_stage_times(&self.source) else { return StageTimes::default() };
+        let Ok(now) = read_stage_times(&self.source, &self.login) else { return StageTimes::default() };
         let before = self.previous.replace(now.clone());
         let Some(before) = before else { return StageTimes::default() };
         let none = StageTime::default();
@@ -121,9 +122,9 @@ impl StageReader {
 ///
 /// # Errors
 /// The page can't be read. The message is for the user.
-pub fn check_metrics_page(source: &str) -> Result<(), String> {
+pub fn check_metrics_page(source: &str, login: &PageLogin) -> Result<(), String> {
     let hint = "give HOST:PORT of Ringlog's admin.listen, or the path of admin.sock in its data directory";
-    match read_stage_times(source) {
+    match read_stage_times(source, login) {
         Ok(stages) if stages.is_empty() => {
             Err(format!("--broker-metrics {source}: no Ringlog broker there; {hint}"))
         }
@@ -132,8 +133,8 @@ pub fn check_metrics_page(source: &str) -> Result<(), String> {
     }
 }
 
-fn read_stage_times(source: &str) -> io::Result<StageTimes> {
-    let text = get_page(source, PAGE, &ringlog_rt::PageLogin::default(), PAGE_TIMEOUT);
+fn read_stage_times(source: &str, login: &PageLogin) -> io::Result<StageTimes> {
+    let text = get_page(source, PAGE, login, PAGE_TIMEOUT);
     Ok(parse(&text?))
 }
 

@@ -104,8 +104,11 @@ pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<Job
     job.phases.iter_mut().for_each(|phase| phase.load.stop = stop.clone());
     let first = topic_load(&job.phases);
     job.notes.iter().for_each(|note| _ = writeln!(std::io::stderr(), "note: {note}"));
-    let problems: Vec<String> =
-        first.metrics.iter().filter_map(|place| check_metrics_page(place).err()).collect();
+    let problems: Vec<String> = first
+        .metrics
+        .iter()
+        .filter_map(|place| check_metrics_page(place, &first.security.page_login()).err())
+        .collect();
     if !problems.is_empty() {
         return Err(Failure::run(&problems.join("\n")));
     }
