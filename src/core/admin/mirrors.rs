@@ -1,6 +1,7 @@
 //! Changes and describes mirrors. Only Ringlog has these APIs (`docs/guide/mirrors.md`).
 
 use super::{Operation, Recipient, api};
+use ringlog_base::SortedSet;
 use ringlog_wire::generated::describe_mirrors_response::DescribedMirror;
 use ringlog_wire::generated::{
     AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
@@ -51,7 +52,22 @@ pub fn alter(request: AlterMirrorRequest) -> Operation<AlterMirrorResponse> {
 /// Describes a mirror or, with `None`, all.
 pub fn describe(name: Option<&str>, include_partitions: bool) -> Operation<Vec<DescribedMirror>> {
     let subject = name.map_or_else(|| "the mirrors".to_owned(), |name| format!("mirror {name}"));
-    let request = DescribeMirrorsRequest { name: name.map(Into::into), include_partitions };
+    describing(
+        subject,
+        DescribeMirrorsRequest { name: name.map(Into::into), include_partitions, include_acls: false },
+    )
+}
+
+/// The ACLs that follow the source of a mirror, each as its `Acl::text`.
+pub fn copied_acls() -> Operation<SortedSet<String>> {
+    let request = DescribeMirrorsRequest { include_acls: true, ..DescribeMirrorsRequest::default() };
+    let all = |mirrors: Vec<DescribedMirror>| {
+        mirrors.iter().flat_map(|it| &it.acls).map(ToString::to_string).collect()
+    };
+    describing("the mirrors".to_owned(), request).map(all)
+}
+
+fn describing(subject: String, request: DescribeMirrorsRequest) -> Operation<Vec<DescribedMirror>> {
     Operation::new(
         api::DESCRIBE_MIRRORS,
         Recipient::AnyBroker,

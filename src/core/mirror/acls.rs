@@ -3,10 +3,10 @@
 
 use crate::coverage::{ACLS, REVOKED_ACLS};
 use crate::{Findings, Selection, SourceView};
-use ringlog_admin::acls::Acl;
+use ringlog_admin::acls::{Acl, Pattern};
 use ringlog_base::limits::ACLS_PER_METADATA_ENTRY;
 use ringlog_base::{SortedSet, plural};
-use ringlog_cluster::{ClusterState, is_internal_topic};
+use ringlog_cluster::{ClusterState, Mirror, is_internal_topic};
 use ringlog_security::acl::{
     AclBinding, AclFilter, AclHost, AclOperation, PatternType, Permission, ResourceType,
 };
@@ -55,6 +55,25 @@ fn binding(resource: ResourceType, acl: &Acl) -> Option<AclBinding> {
         operation: AclOperation::from_code(acl.operation)?,
         permission: Permission::from_code(acl.permission)?,
     })
+}
+
+/// The ACLs that follow the source, in the words of the commands. After the promotion they are this cluster's own.
+#[must_use]
+pub fn copied(cluster: &ClusterState, mirror: &Mirror) -> Vec<Str> {
+    if !cluster.topics_of_mirror(&mirror.name).any(|(_, it)| it.phase.follows_source()) {
+        return Vec::new();
+    }
+    let words = |it: &AclBinding| {
+        let pattern = Pattern {
+            resource_type: it.resource.code(),
+            name: it.name.to_string(),
+            pattern_type: it.pattern.code(),
+        };
+        let (operation, permission) = (it.operation.code(), it.permission.code());
+        let (principal, host) = (it.principal.to_string(), it.host.text().to_string());
+        Acl { principal, pattern, operation, permission, host }.text().into()
+    };
+    mirror.acls.iter().map(words).collect()
 }
 
 /// Whether a mirror may remove the `count` ACLs that its source no longer lists. A source that has lost its metadata lists

@@ -99,7 +99,7 @@ impl SourceShare<'_> {
                 "its parked records of {topic} count as finished here; release them at the source, or give the group a \
                  dead-letter topic"
             );
-            findings.note(subject(self.name), text);
+            findings.left_out(subject(self.name), text);
         }
         Some(MirroredStart::At(start))
     }

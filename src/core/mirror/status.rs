@@ -5,6 +5,7 @@ use crate::coverage::{self, Coverage, Facts};
 use crate::{Finding, Findings};
 use ringlog_base::{Order, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, Mirror, MirroredTopic, Topic};
+use ringlog_wire::generated::DescribeMirrorsRequest;
 use ringlog_wire::generated::describe_mirrors_response::{
     CoveredSubject, DescribedMirror, DescribedPartition, DescribedTopic, MirrorFinding,
 };
@@ -15,7 +16,7 @@ pub fn describe(
     cluster: &ClusterState,
     mirror: &Mirror,
     (reports, found): (&Reports, Vec<Finding>),
-    includes_partitions: bool,
+    request: &DescribeMirrorsRequest,
 ) -> DescribedMirror {
     let mut findings = Findings::default();
     findings.extend(found);
@@ -27,7 +28,7 @@ pub fn describe(
         .map(|(subject, it)| CoveredSubject { subject: subject.into(), state: it.name().into() });
     let describe = |(topic, mirrored)| {
         let mut described = describe_topic(topic, mirrored, reports);
-        described.partitions.retain(|_| includes_partitions);
+        described.partitions.retain(|_| request.include_partitions);
         described
     };
     let mut topics: Vec<DescribedTopic> = cluster.topics_of_mirror(&mirror.name).map(describe).collect();
@@ -58,6 +59,7 @@ pub fn describe(
         bytes_per_second: rules.bytes_per_second.cast_signed(),
         replication_factor: rules.replication_factor,
         coverage: states.collect(),
+        acls: if request.include_acls { crate::acls::copied(cluster, mirror) } else { Vec::new() },
         findings: findings.into_list().into_iter().map(finding).collect(),
         topics,
     }

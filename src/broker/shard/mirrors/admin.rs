@@ -358,9 +358,7 @@ pub(super) async fn describe(
         Ok(names) => {
             for name in names {
                 let ((reports, findings), cluster) = (calls::gather(node, &name).await, node.view().read());
-                let describe = |mirror| {
-                    status::describe(&cluster, mirror, (&reports, findings), request.include_partitions)
-                };
+                let describe = |mirror| status::describe(&cluster, mirror, (&reports, findings), request);
                 response.mirrors.extend(cluster.mirror(&name).map(describe));
             }
         }

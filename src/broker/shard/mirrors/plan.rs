@@ -55,7 +55,8 @@ pub(super) async fn make(
             findings.error(subject(&topic.name), error.message);
         }
     }
-    super::schemas::rehearse(source, &mirror.name, selection, findings).await?;
+    let scope = super::schemas::Scope { mirror: &mirror.name, selection, reversed: &[] };
+    super::schemas::rehearse(source, scope, findings).await?;
     let mut plan = Plan { topics: followed.into_iter().map(|(name, _)| name).collect(), groups: Vec::new() };
     if !mirror.rules.groups.is_empty() {
         let listed = groups::list(source, (&view, selection), Stored::new(), findings).await;

@@ -1,6 +1,7 @@
 //! Turns the topics that another cluster has taken over into copies of that cluster's topics
 //! (`docs/internals/design/mirrors.md`). A request cuts only what an earlier request with `ValidateOnly` has named.
 
+use super::schemas::{self, Scope};
 use super::source::Source;
 use super::{calls, divergence, survey};
 use ringlog_admin::mirrors::Action;
@@ -10,6 +11,7 @@ use ringlog_cluster::{
     Command, CommandError, CommandOutcome, Mirror, MirrorCommand, TopicToReverse, is_internal_topic,
 };
 use ringlog_mirror::reversal::{self, Cleanup, Comparison};
+use ringlog_mirror::schemas::SCHEMAS;
 use ringlog_mirror::topics::subject;
 use ringlog_mirror::{Findings, Problem, Selection, request, tiering};
 use ringlog_security::acl::AclOperation;
@@ -52,11 +54,12 @@ pub(super) async fn run(
     let selection = survey::selection(node.world(), &mirror).await;
     let selection = selection.map_err(|why| CommandError::new(ErrorCode::InvalidRequest, why))?;
     let mut job = Job { source: Source::new(node, &mirror), request, findings, response };
-    let topics = job.choose(selection).await;
+    let topics = job.choose(selection.clone()).await;
     let topics = topics.map_err(|problem| job.findings.error("source", problem.text)).unwrap_or_default();
     if job.findings.has_error() || topics.is_empty() {
         return Ok(());
     } else if request.validate_only {
+        job.note_schemas(&selection).await;
         job.plan(&topics).await;
         return Ok(());
     }
@@ -126,6 +129,16 @@ impl Job<'_> {
             tiering::check_compactable(&node.view().read(), *id, self.findings);
         }
         Ok(topics)
+    }
+
+    /// Names the subjects that the mirror will leave out. They hold up its promotion, but not the reversal.
+    async fn note_schemas(&mut self, selection: &Selection) {
+        let scope = Scope { mirror: &self.request.name, selection, reversed: &self.response.topics };
+        let mut found = Findings::default();
+        if let Err(problem) = schemas::rehearse(&mut self.source, scope, &mut found).await {
+            found.problem(SCHEMAS, problem);
+        }
+        found.into_list().into_iter().for_each(|it| self.findings.note(it.subject, it.text));
     }
 
     async fn reverse(

@@ -7,8 +7,9 @@ use ringlog_base::{ErrorCode, SortedMap, weighted_chunks};
 use ringlog_cluster::Phase;
 use ringlog_mirror::schemas::{self, Copied, Progress, SCHEMAS};
 use ringlog_mirror::{Findings, Problem, Selection};
-use ringlog_registry::{Name, Proposal, Refusal, Registry, Step, decode_edits};
+use ringlog_registry::{Name, Proposal, Refusal, Registry, Step, decode_edits, topic_of};
 use ringlog_shard_context::node::NodeContext;
+use ringlog_wire::Str;
 use ringlog_wire::generated::FetchSchemasResponse;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -77,7 +78,7 @@ async fn copy(
     let digest = first.digest;
     if known.is_none_or(|it| it.0 != digest) {
         let listed = list(source, first).await?;
-        let mirror = (supervisor.mirror().name.as_str(), selection);
+        let mirror = Scope { mirror: supervisor.mirror().name.as_str(), selection, reversed: &[] };
         copy_subjects(source, mirror, listed, supervisor.schemas(), &|| !supervisor.is_ended()).await?;
     }
     supervisor.schemas().borrow_mut().digests = Some((digest, own().digest()));
@@ -108,11 +109,19 @@ async fn list(source: &mut Source, mut page: FetchSchemasResponse) -> Result<Sor
     }
 }
 
+/// What decides whether a subject is copied.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) mirror: &'a str,
+    pub(super) selection: &'a Selection,
+    /// The topics of this cluster that are about to become copies, in order.
+    pub(super) reversed: &'a [Str],
+}
+
 /// Finds the conflicts that a new mirror would have, and changes nothing.
 pub(super) async fn rehearse(
     source: &mut Source,
-    mirror: &str,
-    selection: &Selection,
+    scope: Scope<'_>,
     findings: &mut Findings,
 ) -> Result<(), Problem> {
     if source.node().view().read().registry().is_empty() {
@@ -120,7 +129,7 @@ pub(super) async fn rehearse(
     }
     let Some(first) = first_page(source, 0).await? else { return Ok(()) };
     let (listed, progress) = (list(source, first).await?, RefCell::default());
-    copy_subjects(source, (mirror, selection), listed, &progress, &|| false).await?;
+    copy_subjects(source, scope, listed, &progress, &|| false).await?;
     progress.borrow().report(findings);
     Ok(())
 }
@@ -128,20 +137,25 @@ pub(super) async fn rehearse(
 /// Unless `may_propose` holds, the steps are only tried.
 async fn copy_subjects(
     source: &mut Source,
-    (mirror, selection): (&str, &Selection),
+    Scope { mirror, selection, reversed }: Scope<'_>,
     mut listed: SortedMap<Name, u64>,
     progress: &RefCell<Progress>,
     may_propose: &dyn Fn() -> bool,
 ) -> Result<(), Problem> {
     let (node, patterns) = (source.node().clone(), selection.clone());
-    let prefixes = schemas::prefixes(&node.view().read(), mirror);
+    let mut prefixes = schemas::prefixes(&node.view().read(), mirror);
+    prefixes.extend(reversed.iter().filter_map(|it| node.view().read().topic(it)?.subject_prefix()));
     let select = move || {
         listed.retain(|it, _| schemas::is_selected(&patterns, &prefixes, it));
         (listed, patterns.has_all_topics_from(""))
     };
     let (selected, is_whole) = node.world().compute(select).await;
-    let is_followed =
-        |it: &str| selected.contains_key(it) && schemas::is_followed(&node.view().read(), mirror, it);
+    let is_reversed =
+        |subject: &str| reversed.binary_search_by(|it| it.as_str().cmp(topic_of(subject))).is_ok();
+    let is_followed = |it: &str| {
+        selected.contains_key(it)
+            && (is_reversed(it) || schemas::is_followed(&node.view().read(), mirror, it))
+    };
     let fingerprints = |it: &Name| (selected[it], node.view().read().registry().fingerprint(it));
     for some in Vec::from_iter(selected.keys()).chunks(SUBJECTS_AT_ONCE) {
         let mut changed = some.to_vec();

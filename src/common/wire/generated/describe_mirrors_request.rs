@@ -5,6 +5,7 @@ use crate::{Decode, DecodeError, Encode, EncodeError, Reader, Str, Writer};
 pub struct DescribeMirrorsRequest {
     pub name: Option<Str>,
     pub include_partitions: bool,
+    pub include_acls: bool,
 }
 
 impl Decode for DescribeMirrorsRequest {
@@ -17,7 +18,13 @@ impl Decode for DescribeMirrorsRequest {
         let mut out = DescribeMirrorsRequest::default();
         out.name = r.nullable_string(flexible)?;
         out.include_partitions = r.bool()?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                0 => out.include_acls = r.bool()?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -28,7 +35,13 @@ impl Encode for DescribeMirrorsRequest {
         let flexible = true;
         w.nullable_string(self.name.as_deref(), flexible);
         w.bool(self.include_partitions);
-        w.no_tagged_fields();
+        w.uvarint(u32::from(self.include_acls));
+        if self.include_acls {
+            w.tagged_field(0, |w| {
+                w.bool(self.include_acls);
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

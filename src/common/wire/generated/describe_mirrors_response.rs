@@ -59,6 +59,7 @@ pub struct DescribedMirror {
     pub bytes_per_second: i64,
     pub replication_factor: i16,
     pub coverage: Vec<CoveredSubject>,
+    pub acls: Vec<Str>,
     pub findings: Vec<MirrorFinding>,
     pub topics: Vec<DescribedTopic>,
 }
@@ -85,6 +86,7 @@ impl Decode for DescribedMirror {
         r.tagged_fields(|tag, r| {
             match tag {
                 0 => out.coverage = array(r, flexible, |r| Ok(CoveredSubject::decode(r, version)?))?,
+                1 => out.acls = array(r, flexible, |r| Ok(r.string(flexible)?))?,
                 _ => return Ok(false),
             }
             Ok(true)
@@ -114,10 +116,19 @@ impl Encode for DescribedMirror {
         w.i16(self.replication_factor);
         w.array(&self.findings, flexible, version)?;
         w.array(&self.topics, flexible, version)?;
-        w.uvarint(u32::from(!self.coverage.is_empty()));
+        w.uvarint(u32::from(!self.coverage.is_empty()) + u32::from(!self.acls.is_empty()));
         if !self.coverage.is_empty() {
             w.tagged_field(0, |w| {
                 w.array(&self.coverage, flexible, version)?;
+                Ok(())
+            })?;
+        }
+        if !self.acls.is_empty() {
+            w.tagged_field(1, |w| {
+                w.array_len(Some(self.acls.len()), flexible);
+                for item in &self.acls {
+                    w.string(item, flexible);
+                }
                 Ok(())
             })?;
         }

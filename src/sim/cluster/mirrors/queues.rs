@@ -1,7 +1,10 @@
 //! Runs in which share groups work at the source, and go on in the copy.
 
+use super::failovers::obstacles;
+use super::histories::LAYOUT;
 use super::moves::{layouts, promotion, take_over};
 use super::{EVENTS, MIRROR, Pair, run_pair};
+use crate::broker::ProcessEnd;
 use crate::cluster::caller::{Caller, To};
 use crate::cluster::faults;
 use crate::cluster::writer::Producer;
@@ -19,6 +22,7 @@ use ringlog_wire::generated::{
     ShareGroupHeartbeatResponse,
 };
 use std::rc::Rc;
+use std::time::Duration;
 
 /// A group that works, a group that has subscribed but never fetched, and a group that only has settings.
 const WORKERS: &str = "workers";
@@ -26,7 +30,8 @@ const IDLE: &str = "idle";
 const PLANNED: &str = "planned";
 
 const RESET: &str = "share.auto.offset.reset";
-const ACCEPT: i8 = 1;
+const ACCEPT: Option<i8> = Some(1);
+const RELEASE: Option<i8> = Some(2);
 
 fn place(index: i32) -> Place {
     (EVENTS.to_owned(), index)
@@ -66,8 +71,13 @@ async fn wait_for_start(caller: &mut Caller, group: &'static str, expected: Opti
     caller.until(&format!("{group} starts at {expected:?}"), holds).await;
 }
 
-/// Joins a group and asks for one record. Returns the record's offset, with `accepts` only if the record is finished.
-async fn try_job(caller: &mut Caller, group: &'static str, index: i32, accepts: bool) -> Option<Offset> {
+/// Joins a group and asks for one record. Returns the record's offset, unless the acknowledgement fails.
+async fn try_job(
+    caller: &mut Caller,
+    group: &'static str,
+    index: i32,
+    acknowledgement: Option<i8>,
+) -> Option<Offset> {
     let join = ShareGroupHeartbeatRequest {
         group_id: group.into(),
         member_id: "member".into(),
@@ -95,13 +105,16 @@ async fn try_job(caller: &mut Caller, group: &'static str, index: i32, accepts: 
         response.responses.pop()?.partitions.pop()
     };
     let offset = fetch(0, Vec::new()).await?.acquired_records.first()?.first_offset;
+    let Some(kind) = acknowledgement else { return Some(offset) };
     let batch =
-        AcknowledgementBatch { first_offset: offset, last_offset: offset, acknowledge_types: vec![ACCEPT] };
-    (!accepts || fetch(1, vec![batch]).await?.acknowledge_error_code == 0).then_some(offset)
+        AcknowledgementBatch { first_offset: offset, last_offset: offset, acknowledge_types: vec![kind] };
+    (fetch(1, vec![batch]).await?.acknowledge_error_code == 0).then_some(offset)
 }
 
-async fn job(caller: &mut Caller, group: &'static str, index: i32, accepts: bool) -> Offset {
-    caller.until(&format!("{group} gets a job"), async |it| try_job(it, group, index, accepts).await).await
+async fn job(caller: &mut Caller, group: &'static str, index: i32, acknowledgement: Option<i8>) -> Offset {
+    caller
+        .until(&format!("{group} gets a job"), async |it| try_job(it, group, index, acknowledgement).await)
+        .await
 }
 
 /// Creates the topic with ten batches, and the mirror. `WORKERS` starts at the first record in both clusters.
@@ -134,8 +147,8 @@ async fn work_and_move(pair: Rc<Pair>) {
     let work = async {
         for _ in 0..6 {
             producer.write(&mut there, &place(0)).await;
-            try_job(&mut there, WORKERS, 0, true).await;
-            assert_eq!(try_job(&mut here, WORKERS, 0, true).await, None, "a copy lends no records");
+            try_job(&mut there, WORKERS, 0, ACCEPT).await;
+            assert_eq!(try_job(&mut here, WORKERS, 0, ACCEPT).await, None, "a copy lends no records");
             there.disconnect();
             here.disconnect();
         }
@@ -149,7 +162,7 @@ async fn work_and_move(pair: Rc<Pair>) {
     there.until("a partition is added", add).await;
     producer.write(&mut there, &place(1)).await;
     zip(pair.wait_until_copied(&place(0)), pair.wait_until_copied(&place(1))).await;
-    job(&mut there, WORKERS, 0, true).await;
+    job(&mut there, WORKERS, 0, ACCEPT).await;
     let waiting = start(&mut there, WORKERS).await;
     if exec.chance(50) {
         take_over(&pair, promotion(5000), "promoted").await;
@@ -160,8 +173,8 @@ async fn work_and_move(pair: Rc<Pair>) {
         take_over(&pair, Action::Failover.request(MIRROR), "failed-over").await;
     }
     for (group, first) in [(WORKERS, waiting), (IDLE, Some(idle_from)), (PLANNED, Some(0))] {
-        assert_eq!(Some(job(&mut here, group, 0, false).await), first, "{group}");
-        assert_eq!(job(&mut here, group, 1, false).await, 0, "{group} in the added partition");
+        assert_eq!(Some(job(&mut here, group, 0, None).await), first, "{group}");
+        assert_eq!(job(&mut here, group, 1, None).await, 0, "{group} in the added partition");
     }
 }
 
@@ -202,5 +215,25 @@ fn a_group_follows_its_source_until_it_has_moved() {
     Seeds::new(1, 5).run(|seed| {
         let exec = Exec::new(seed);
         run_pair(&exec, layouts(&exec), change_groups);
+    });
+}
+
+#[test]
+fn a_parked_job_holds_up_a_failover_until_it_is_accepted() {
+    run_pair(&Exec::new(1), [LAYOUT; 2], async |pair| {
+        let (_, mut there, _) = begin(&pair).await;
+        configure(&mut there, WORKERS, "share.delivery.count.limit", Some("2")).await;
+        while job(&mut there, WORKERS, 0, RELEASE).await == 0 {}
+        let subject = format!("group {WORKERS}");
+        pair.until("the parked job is found", |it| {
+            it.findings.iter().any(|it| it.subject == subject.as_str())
+        })
+        .await;
+        pair.source.nodes.iter().for_each(|node| node.end_now(ProcessEnd::PowerCut));
+        pair.copy.exec.sleep(Duration::from_secs(60)).await;
+        let failover = Action::Failover.request(MIRROR);
+        assert_eq!(obstacles(&pair, failover.clone()).await, [subject.as_str()]);
+        take_over(&pair, AlterMirrorRequest { accepted: vec![subject.into()], ..failover }, "failed-over")
+            .await;
     });
 }

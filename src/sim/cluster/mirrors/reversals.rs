@@ -25,7 +25,7 @@ const LAYOUT: ClusterLayout =
 const MOVING: &str = "moving";
 const LEFT: &str = "left";
 
-fn swapped(pair: &Pair) -> Rc<Pair> {
+pub(super) fn swapped(pair: &Pair) -> Rc<Pair> {
     let (source, copy) = (pair.copy.clone(), pair.source.clone());
     Rc::new(Pair { source, copy, places: pair.places.clone(), seen: Default::default() })
 }
@@ -44,7 +44,7 @@ fn reversal(pair: &Pair, digest: Option<i64>) -> AlterMirrorRequest {
     request
 }
 
-async fn preview(pair: &Pair) -> AlterMirrorResponse {
+pub(super) async fn preview(pair: &Pair) -> AlterMirrorResponse {
     let show =
         async |_: &mut Caller| ask(pair, None).await.filter(|it| it.findings.iter().all(|it| !it.is_error));
     Caller::new(&pair.copy).until("the cuts are shown", show).await

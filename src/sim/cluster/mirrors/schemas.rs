@@ -3,6 +3,7 @@
 use super::failovers::obstacles;
 use super::histories::{LAYOUT, run};
 use super::moves::{promotion, take_over};
+use super::reversals::{preview, swapped};
 use super::{EVENTS, MIRROR, Pair, forced_failover, run_pair};
 use crate::broker::ProcessEnd;
 use crate::cluster::caller::Caller;
@@ -108,8 +109,15 @@ fn an_id_with_another_meaning_holds_up_a_failover_until_it_is_accepted() {
         pair.source.nodes.iter().for_each(|node| node.end_now(ProcessEnd::PowerCut));
         let failover = Action::Failover.request(MIRROR);
         assert_eq!(obstacles(&pair, failover.clone()).await, [subject.as_str()]);
-        take_over(&pair, AlterMirrorRequest { accepted: vec![subject.into()], ..failover }, "failed-over")
-            .await;
+        take_over(
+            &pair,
+            AlterMirrorRequest { accepted: vec![subject.clone().into()], ..failover },
+            "failed-over",
+        )
+        .await;
         assert_eq!(get(&pair.copy, "/schemas/ids/1").await["schema"], r#""int""#);
+        pair.source.nodes.iter().for_each(|node| node.launch());
+        let shown = preview(&swapped(&pair)).await;
+        assert!(shown.findings.iter().any(|it| it.subject == subject.as_str()), "{:?}", shown.findings);
     });
 }
