@@ -1,6 +1,7 @@
 //! `ringlog plan`, `apply` and `export` against a real broker.
 #![expect(clippy::disallowed_methods, reason = "the tests write the files that the commands read")]
 
+use crate::access::by;
 use crate::broker::{TestDir, wait_for};
 use crate::commands::Cluster;
 use serde_json::json;
@@ -91,6 +92,55 @@ fn throttled_replicas_count_only_if_the_file_names_them() {
 }
 
 #[test]
+fn a_pause_counts_only_if_the_file_names_it() {
+    let (folder, cluster) = (TestDir::new("declared-pause-files"), cluster("declared-pause"));
+    cluster.expect("config alter --group jobs --set share.paused=true", "");
+    assert!(!cluster.expect("export", "").contains("paused"));
+    for (settings, applied) in [("", 0), ("settings.share.paused = false", 1)] {
+        let file = save(&folder, &format!("[[group]]\nname = 'jobs'\n{settings}"));
+        assert_eq!(cluster.json(&format!("apply {file} --delete"))["applied"], applied);
+    }
+}
+
+#[test]
+fn a_standby_keeps_what_its_mirror_copies_and_loses_its_own_acls() {
+    let (folder, source, copy) =
+        (TestDir::new("declared-standby-files"), cluster("declared-primary"), cluster("declared-standby"));
+    source.expect("topic create t --partitions 1", "");
+    source.expect("acl add --user alice --operation read --topic t", "");
+    source.expect("config alter --group jobs --set share.auto.offset.reset=earliest", "");
+    copy.expect(&format!("mirror create m --source {} --acls", source.broker.address), "");
+    wait_for("the ACL", || copy.expect("acl list", "").contains("alice").then_some(()));
+    wait_for("the setting", || {
+        copy.expect("config describe --group jobs", "").contains("earliest").then_some(())
+    });
+    copy.expect("acl add --user bob --operation read --topic t", "");
+    assert_eq!(copy.json(&format!("apply {} --delete", save(&folder, "topic = []")))["applied"], 1);
+    let acls = copy.expect("acl list", "");
+    assert!(acls.contains("alice") && !acls.contains("bob"), "{acls}");
+}
+
+#[test]
+fn a_user_is_neither_removed_by_its_own_run_nor_told_that_a_hidden_lag_is_0() {
+    let cluster = Cluster::start_in(TestDir::new("declared-own"), &|launch| {
+        launch
+            .set("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT")
+            .set("sasl.enabled.mechanisms", "PLAIN")
+            .set("super.users", "User:admin")
+            .set("initial.users", "admin:admin-secret,alice:alice-secret")
+    });
+    let folder = TestDir::new("declared-own-files");
+    let refusal = cluster.refused(&by("admin", &format!("apply {} --delete", save(&folder, "topic = []"))));
+    assert!(refusal.contains("lacks the user admin") && refusal.contains("nothing was changed"), "{refusal}");
+
+    cluster.expect(&by("admin", "topic create t --partitions 1"), "");
+    cluster.expect(&by("admin", "produce t"), "a\nb\n");
+    cluster.expect(&by("admin", "consume t --group g --from earliest -n 1"), "");
+    cluster.expect(&by("admin", "acl add --user alice --operation describe --group g"), "");
+    assert!(cluster.refused(&by("alice", "group lag g")).contains("none that you may see"));
+}
+
+#[test]
 fn a_broker_without_a_controller_gives_no_plan_and_no_trusted_export() {
     #[expect(clippy::disallowed_types, reason = "both nodes must know the voter's port")]
     let voter =
@@ -109,8 +159,8 @@ fn a_broker_without_a_controller_gives_no_plan_and_no_trusted_export() {
 
     controller.kill();
     wait_for("the loss is noticed", || (!broker.run("topic list", "").status.success()).then_some(()));
-    for command in ["export".to_owned(), format!("plan {file}"), format!("apply {file}")] {
-        let why = broker.refused(&command);
+    for command in ["export", &format!("plan {file}"), &format!("apply {file}"), "user list", "quota list"] {
+        let why = broker.refused(command);
         assert!(why.contains("reaches no active controller"), "{command}: {why}");
     }
 }

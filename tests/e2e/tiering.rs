@@ -37,6 +37,21 @@ impl Store {
 }
 
 #[test]
+fn a_file_that_is_silent_about_tiering_leaves_it_on() {
+    let (store, files) = (Store(TestDir::new("tiering-apply-store")), TestDir::new("tiering-apply-files"));
+    let cluster = Cluster::start_in(TestDir::new("tiering-apply"), &|launch: Launch| {
+        launch.set("remote.storage.url", store.url()).set("remote.storage.new.topics", true)
+    });
+    let file = files.0.join("cluster.toml");
+    std::fs::write(&file, "[[topic]]\nname = 't'\n").unwrap();
+    assert_eq!(
+        [(); 2].map(|()| cluster.json(&format!("apply {}", file.display()))["applied"].clone()),
+        [1, 0]
+    );
+    assert!(cluster.expect("export", "").contains("remote.storage.enable"));
+}
+
+#[test]
 fn records_that_have_left_the_disk_are_read_and_restored() {
     let (store, new) = (Store(TestDir::new("tiering-store")), TestDir::new("tiering-new"));
     assert!(store.run(&["store", "check"]).unwrap().contains("no cluster owns"));

@@ -24,6 +24,7 @@ pub use subjects::{
 use ringlog_admin::acls::Acl;
 use ringlog_admin::quotas::{Entity, Quotas};
 use ringlog_base::{SortedMap, SortedSet};
+use ringlog_registry::topic_of;
 
 /// A topic's or group's own settings, without inherited defaults.
 pub type Settings = SortedMap<String, String>;
@@ -39,6 +40,22 @@ pub struct Resources {
     pub quotas: SortedMap<Entity, Quotas>,
     /// Only for an export.
     pub subjects: SortedMap<String, Subject>,
+    pub copies: Copies,
+}
+
+/// What a cluster's mirrors keep up to date, so that a file neither has nor deletes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Copies {
+    pub topics: SortedSet<String>,
+    /// The cluster has only copies, so its groups and subjects are the source's too.
+    pub is_standby: bool,
+}
+
+impl Copies {
+    #[must_use]
+    pub fn has_subject(&self, subject: &str) -> bool {
+        self.is_standby || self.topics.contains(topic_of(subject))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

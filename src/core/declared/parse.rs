@@ -280,8 +280,8 @@ fn quota(table: QuotaTable) -> Result<(Entity, Quotas), String> {
 fn subject(table: SubjectTable) -> Result<(String, Subject), String> {
     let SubjectTable { name, references, .. } = table;
     let name = qualify(".", &name).to_string();
-    if name.is_empty() || name.trim() != name {
-        return Err("a subject needs a name without spaces around it".to_owned());
+    if name.is_empty() {
+        return Err("a subject needs a name".to_owned());
     }
     let named_type = table.schema_type.as_deref().map(schema_type).transpose()?;
     let (schema, usual_type) = match (table.schema, table.schema_file) {

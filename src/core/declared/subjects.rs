@@ -1,8 +1,8 @@
 //! The subjects of a schema registry in a file.
 
-use super::Declaration;
+use super::{Copies, Declaration};
 use ringlog_base::{SortedMap, SortedSet};
-use ringlog_registry::{SchemaType, context_of, qualify};
+use ringlog_registry::{SchemaType, context_of, qualify, topic_of};
 use serde::{Deserialize, Serialize};
 
 const LEVELS: [&str; 7] =
@@ -87,11 +87,17 @@ pub fn dependency_order<K: Ord + Clone>(keys: &SortedSet<K>, needs: impl Fn(&K) 
 }
 
 /// The subjects to delete, each before those that it refers to. `has` maps a registry's subjects to those that their versions
-/// refer to. What the file names or leaves unmanaged stays, and so does all that it refers to.
+/// refer to. What the file names or leaves unmanaged stays, and so do the copies, and all that these refer to.
 #[must_use]
-pub fn surplus_subjects(file: &Declaration, has: &SortedMap<String, Vec<String>>) -> Vec<String> {
+pub fn surplus_subjects(
+    file: &Declaration,
+    copies: &Copies,
+    has: &SortedMap<String, Vec<String>>,
+) -> Vec<String> {
     let Some(wanted) = &file.subjects else { return Vec::new() };
-    let is_unmanaged = |name: &&String| file.unmanaged_topics.iter().any(|it| name.starts_with(it));
+    let is_unmanaged = |name: &&String| {
+        copies.has_subject(name) || file.unmanaged_topics.iter().any(|it| topic_of(name).starts_with(it))
+    };
     let mut kept = Vec::from_iter(has.keys().filter(is_unmanaged).chain(wanted.keys()).cloned());
     for (name, subject) in wanted {
         kept.extend(subject.value.references.iter().map(|it| it.qualified(name)));

@@ -61,6 +61,7 @@ fn cluster_of(text: &str) -> Resources {
         acls: file.acls.into_iter().map(|it| it.value).collect(),
         quotas: file.quotas.into_iter().map(|it| it.value).collect(),
         subjects: file.subjects.into_iter().flatten().map(|(name, it)| (name, it.value)).collect(),
+        copies: Copies::default(),
     }
 }
 
@@ -157,10 +158,19 @@ fn a_mistake_has_its_line_and_its_cause() {
 
 #[test]
 fn subjects_stay_if_something_needs_them_and_go_before_what_they_need() {
-    let has =
-        [("item", "unit"), ("unit", "unit"), ("app-x", "b"), ("c", ""), ("d", "c"), ("a", "d"), ("b", "")];
+    let has = [
+        ("item", "unit"),
+        ("unit", "unit"),
+        (":.eu:app-x", "b"),
+        ("c", ""),
+        ("d", "c"),
+        ("a", "d"),
+        ("b", ""),
+    ];
     let has = has.map(|(name, needs)| (name.to_owned(), vec![needs.to_owned()])).into();
-    assert_eq!(surplus_subjects(&parse(FILE).unwrap(), &has), ["a", "d", "c"]);
-    assert_eq!(surplus_subjects(&parse("subject = []").unwrap(), &has).len(), 7);
-    assert!(surplus_subjects(&parse("topic = []").unwrap(), &has).is_empty());
+    assert_eq!(surplus_subjects(&parse(FILE).unwrap(), &Copies::default(), &has), ["a", "d", "c"]);
+    assert_eq!(surplus_subjects(&parse("subject = []").unwrap(), &Copies::default(), &has).len(), 7);
+    assert!(surplus_subjects(&parse("topic = []").unwrap(), &Copies::default(), &has).is_empty());
+    let copies = Copies { topics: ["d".to_owned()].into(), is_standby: false };
+    assert_eq!(surplus_subjects(&parse(FILE).unwrap(), &copies, &has), ["a"]);
 }

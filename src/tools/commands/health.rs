@@ -24,7 +24,9 @@ const ELECTION_TIME: Duration = Duration::from_secs(2);
 /// The time that the active controller gets to answer.
 const CONTROLLER_TIME: Duration = Duration::from_secs(10);
 
-/// The problem that a command reports if the metadata is stale.
+pub(crate) const STALE: &str = "the broker reaches no active controller, so it may have missed changes";
+
+/// The problem that a command about partitions reports if the metadata is stale.
 pub(crate) fn staleness(storage: &Storage) -> Option<String> {
     let text = "the broker reaches no active controller, so leaders and in-sync replicas may be out of date, \
         and partitions whose brokers have failed take no records";

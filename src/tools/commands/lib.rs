@@ -123,6 +123,15 @@ pub enum Task {
 }
 
 impl Task {
+    /// Whether it lists metadata, and doesn't itself find out if that is stale.
+    fn is_plain_list(&self) -> bool {
+        match self {
+            Task::Acl(command) => matches!(**command, acl::AclCommand::List { .. }),
+            Task::Quota(command) => matches!(command, quota::QuotaCommand::List { .. }),
+            other => matches!(other, Task::ListUsers(_) | Task::DescribeConfig(_)),
+        }
+    }
+
     fn brokers(&self) -> &BrokerFlags {
         match self {
             Task::Topic(command) => command.brokers(),
@@ -155,7 +164,12 @@ impl Task {
 pub fn run(task: Task) -> Result<(), Vec<String>> {
     let flags = task.brokers().clone();
     let signals = matches!(&task, Task::Consume(consume) if consume.is_member());
-    let report = in_session(&flags, signals, async move |session| perform(session, &task).await)?;
+    let report = in_session(&flags, signals, async move |session| {
+        let is_stale = task.is_plain_list() && session.staleness().await?.is_some();
+        let mut report = perform(session, &task).await?;
+        report.problems.extend(is_stale.then(|| health::STALE.to_owned()));
+        Ok(report)
+    })?;
     // The process ends now, and freeing a long table would take as long as printing it.
     finish(&std::mem::ManuallyDrop::new(report), flags.json)
 }

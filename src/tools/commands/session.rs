@@ -4,6 +4,7 @@ pub(crate) use super::target::BrokerFlags;
 use super::target::Target;
 use ringlog_client::ClusterClient;
 use ringlog_rt::{PageLogin, RtWorld};
+use ringlog_security::sasl::ClientLogin;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ const GREETING_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Session {
     pub(crate) world: RtWorld,
+    pub(crate) login: Option<ClientLogin>,
     pub(crate) page_login: PageLogin,
     /// The admin address that the context has.
     pub(crate) admin: Option<String>,
@@ -24,7 +26,7 @@ impl Session {
         let mut options = security.connect_options("ringlog-cli", Duration::from_secs(60));
         options.greeting_max = GREETING_MAX;
         let client = ClusterClient::new(&world, &options, &bootstrap);
-        Session { world, page_login: security.page_login(), admin, client }
+        Session { world, page_login: security.page_login(), login: security.login, admin, client }
     }
 
     /// Goes on after something has blocked the event loop for any time. Brokers may have closed the idle connections, and

@@ -14,6 +14,7 @@ mod survey;
 
 use super::confirm::{ConfirmFlags, counted};
 use super::contents::topic_name;
+use super::health::STALE;
 use super::report::{Cell, Report, Table};
 use super::retention;
 use super::schema::RegistryFlags;
@@ -33,8 +34,6 @@ use subjects::Subjects;
 
 /// How long a broker may take to learn of the changes.
 const SETTLING_MAX: Duration = Duration::from_secs(15);
-
-const STALE: &str = "the broker reaches no active controller, so it may have missed changes";
 
 #[derive(Clone, Debug, Args)]
 pub struct SourceFlags {
@@ -152,7 +151,8 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
     if session.staleness().await?.is_some() {
         return Err(vec![Lined { line: 0, value: STALE.to_owned() }].into());
     }
-    let mut plan = ringlog_declared::plan(&file, &survey::survey(session, &file).await?, flags.passwords)?;
+    let cluster = survey::survey(session, &file).await?;
+    let mut plan = ringlog_declared::plan(&file, &cluster, flags.passwords)?;
     let refusals = execute(session, &plan.changes, Mode::Check).await?;
     if !refusals.is_empty() {
         return Err(refusals.into());
@@ -163,7 +163,7 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
             expiries.extend(retention::losses_of_topic(session, name, &entries(alterations)).await?);
         }
     }
-    let subjects = Subjects::plan(&flags.registry, &file, flags.folder(), &mut plan)?;
+    let subjects = Subjects::plan(&flags.registry, &file, &cluster.copies, flags.folder(), &mut plan)?;
     if subjects.is_some() {
         session.resume().await;
     }
@@ -260,6 +260,19 @@ async fn try_apply(session: &mut Session, flags: &ApplyFlags) -> Result<Report, 
         };
         return Err(Vec::from_iter(expiring.into_iter().map(mistake)).into());
     }
+    let is_own = |it: &&Change| {
+        let Change::RemovePassword { user, mechanism } = it else { return false };
+        session.login.as_ref().is_some_and(|it| {
+            it.user() == user && (it.mechanism() == *mechanism || !file.users.contains_key(user))
+        })
+    };
+    if let Some(own) = plan.deletions.iter().find(is_own).filter(|_| flags.delete) {
+        let [_, user, mechanism] = own.words();
+        let value = format!(
+            "the file lacks the {user} ({mechanism}), who runs this command and would be cut off halfway"
+        );
+        return Err(vec![Lined { line: 0, value }].into());
+    }
     let words = deletion_words(session, &plan.deletions).await?;
     let mut losses = Vec::from_iter(expiring.iter().map(|it| it.text.clone()));
     losses.extend(
@@ -315,7 +328,7 @@ async fn settle(
 pub(crate) async fn export(session: &mut Session, flags: &RegistryFlags) -> Result<Report, ClientError> {
     let mut problems = Vec::from_iter(session.staleness().await?.map(|_| STALE.to_owned()));
     let mut resources = survey::survey(session, &Declaration::default()).await?;
-    let survey = |access| subjects::survey(&mut RegistryClient::new(access));
+    let survey = |access| subjects::survey(&mut RegistryClient::new(access), &resources.copies);
     match flags.access().and_then(|access| access.map(survey).transpose()) {
         Ok(subjects) => resources.subjects = subjects.unwrap_or_default(),
         Err(why) => problems.push(format!("the subjects are missing: {why}")),

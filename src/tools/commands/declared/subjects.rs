@@ -1,33 +1,53 @@
 //! The subjects of a file: what a registry has, what must change, and the changes themselves.
 
 use super::rehearsal::Rehearsal;
+use crate::confirm::named;
 use crate::schema::contents::{self, Object, Reference, Schema, Version, Versions, of_subject, scope_path};
 use crate::schema::import::changes::batches;
 use crate::schema::register::{add, read_schema};
 use crate::schema::{RegistryFlags, warn};
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_declared::{
-    Change, Declaration, Lined, Mistake, Plan, SchemaText, Subject, dependency_order, surplus_subjects,
+    Change, Copies, Declaration, Lined, Mistake, Plan, SchemaText, Subject, dependency_order,
+    surplus_subjects,
 };
 use ringlog_schemas::{Api as _, RegistryClient, difference, in_path, readable};
 use serde_json::{Value, json};
 use std::path::Path;
+
+const LEVEL: &str = "compatibilityLevel";
+const IMPORT_ADVICE: &str = "`ringlog schema import` copies a whole registry";
 
 fn latest<'a>(versions: &'a Versions, subject: &str) -> Option<&'a Version> {
     of_subject(versions, subject).rfind(|it| !it.is_deleted())
 }
 
 fn level_in(config: Option<&Object>) -> Option<String> {
-    Some(config?.get("compatibilityLevel")?.as_str()?.to_owned())
+    Some(config?.get(LEVEL)?.as_str()?.to_owned())
 }
 
 /// The latest version and the own level of each subject.
-pub(super) fn survey(client: &mut RegistryClient) -> Result<SortedMap<String, Subject>, String> {
+pub(super) fn survey(
+    client: &mut RegistryClient,
+    copies: &Copies,
+) -> Result<SortedMap<String, Subject>, String> {
     let versions = contents::versions(client)?;
     let live = SortedMap::from_iter(
         versions.values().filter(|it| !it.is_deleted()).map(|it| (it.subject.clone(), it)),
     );
-    let configs = contents::own(client, "config", &Vec::from_iter(live.keys().cloned()))?;
+    let names = Vec::from_iter(live.keys().filter(|it| !copies.has_subject(it)).cloned());
+    let configs = contents::own(client, "config", &names)?;
+    let has_more = |name: &&String| {
+        let has_settings = configs.get(*name).is_some_and(|it| it.keys().any(|key| key != LEVEL));
+        has_settings || live[*name].schema.has_contract()
+    };
+    let incomplete = Vec::from_iter(names.iter().filter(has_more).cloned());
+    if !incomplete.is_empty() {
+        let subjects = named("subject", &incomplete);
+        warn(&[format!(
+            "the file lacks the rules, metadata or further settings of {subjects}; {IMPORT_ADVICE}"
+        )]);
+    }
     let subject = |it: &Version| {
         // A reference to the latest version needs no number, and so also fits a registry that begins anew.
         let references = it.schema.references().iter().zip(it.needs()).map(
@@ -47,7 +67,7 @@ pub(super) fn survey(client: &mut RegistryClient) -> Result<SortedMap<String, Su
             level: level_in(configs.get(&it.subject)),
         }
     };
-    Ok(live.iter().map(|(name, it)| (name.clone(), subject(it))).collect())
+    Ok(names.iter().map(|name| (name.clone(), subject(live[name]))).collect())
 }
 
 /// Plans and makes the changes of a file's subjects.
@@ -69,6 +89,7 @@ impl Subjects {
     pub(super) fn plan(
         flags: &RegistryFlags,
         file: &Declaration,
+        copies: &Copies,
         folder: &Path,
         plan: &mut Plan,
     ) -> Result<Option<Self>, Vec<Mistake>> {
@@ -82,7 +103,7 @@ impl Subjects {
         for it in versions.values().filter(|it| !it.is_deleted()) {
             has.entry(it.subject.clone()).or_default().extend(it.needs().map(|(subject, _)| subject));
         }
-        plan.deletions.extend(surplus_subjects(file, &has).into_iter().map(Change::DeleteSubject));
+        plan.deletions.extend(surplus_subjects(file, copies, &has).into_iter().map(Change::DeleteSubject));
         let mut subjects = Subjects {
             highest_id: versions.values().map(|it| it.id).max().unwrap_or(0),
             client,
@@ -99,7 +120,11 @@ impl Subjects {
             let (Lined { line, value: subject }, from) = (&wanted[&name], level_in(configs.get(&name)));
             let level = subject.level.clone().filter(|to| Some(to) != from.as_ref());
             let level = level.map(|to| Change::SetLevel { subject: name.clone(), from, to });
-            match subjects.registration(&name, subject, folder) {
+            let registration = match configs.get(&name).and_then(|it| it.get("alias")) {
+                Some(target) if subject.schema.is_some() => Err(format!("it is an alias of {target}")),
+                _ => subjects.registration(&name, subject, folder),
+            };
+            match registration {
                 Ok(new) => plan
                     .changes
                     .extend(level.into_iter().chain(new).map(|value| Lined { line: *line, value })),
@@ -112,6 +137,14 @@ impl Subjects {
     fn schema(&self, name: &str, subject: &Subject, text: String) -> Result<Schema, String> {
         let reference = |it: &ringlog_declared::Reference| {
             let target = it.qualified(name);
+            // In an empty registry, the file's newer schema for the target would get that number.
+            if let Some(number) = it.version.filter(|it| !self.versions.contains_key(&(target.clone(), *it)))
+            {
+                return Err(format!(
+                    "it refers to version {number} of {target}, which the registry lacks; a reference without a version \
+                     means the file's schema, and {IMPORT_ADVICE}"
+                ));
+            }
             let version = it.version.or(self.numbers.get(&target).copied());
             let version = version.or_else(|| Some(latest(&self.versions, &target)?.version));
             let version = version.ok_or_else(|| format!("it refers to {target}, which has no version"))?;
@@ -190,9 +223,7 @@ impl Subjects {
             Some(config) => config,
             None => self.client.get("/config")?,
         };
-        config.extend(
-            subject.level.iter().map(|level| ("compatibilityLevel".to_owned(), level.as_str().into())),
-        );
+        config.extend(subject.level.iter().map(|level| (LEVEL.to_owned(), level.as_str().into())));
         for batch in
             batches(self.highest_id, &versions, &[(name.to_owned(), config)].into(), &SortedMap::new())
         {

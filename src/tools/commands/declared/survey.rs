@@ -4,27 +4,44 @@ use crate::contents::topic_name;
 use crate::session::Session;
 use crate::topic::TIMEOUT_MS;
 use ringlog_admin::settings::{self, REQUEST_TOPICS_MAX, Resource};
-use ringlog_admin::{Recipient, acls, moves, quotas, users};
+use ringlog_admin::{Recipient, acls, mirrors, moves, quotas, users};
 use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::ClientError;
-use ringlog_declared::{Declaration, Resources, Settings, Topic};
+use ringlog_conf::group::PAUSED;
+use ringlog_declared::{Copies, Declaration, Resources, Settings, Topic};
 
-/// What the cluster has. Internal and mirrored topics are left out, unless `file` names them.
+const TIERING: &str = "remote.storage.enable";
+
+/// What the cluster has. Internal topics and all that mirrors copy are left out, unless `file` names them.
 pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
-    let topics = topics(session, file).await?;
+    let (topics, copies) = topics(session, file).await?;
     let listed = or_none(session.run(settings::list_groups()).await, true)?;
     let names: SortedSet<String> =
         listed.iter().map(ToString::to_string).chain(file.groups.keys().cloned()).collect();
     let mut groups = own_settings(session, names.into_iter().map(Resource::Group).collect()).await?;
-    groups.retain(|_, settings| !settings.is_empty());
+    groups.retain(|name, settings| {
+        let wanted = file.groups.get(name);
+        // An operator's pause counts only if the file names the setting, so that no routine run ends it.
+        if wanted.is_none_or(|it| !it.value.contains_key(PAUSED)) {
+            settings.remove(PAUSED);
+        }
+        !settings.is_empty() && (wanted.is_some() || !copies.is_standby)
+    });
+    let mut acls = SortedSet::from_iter(or_none(session.run(acls::list(None)).await, file.acls.is_empty())?);
+    if !copies.topics.is_empty() && !acls.is_empty() {
+        let copied = session.run(mirrors::copied_acls()).await?;
+        let named = SortedSet::from_iter(file.acls.iter().map(|it| &it.value));
+        acls.retain(|it| named.contains(it) || !copied.contains(&it.text()));
+    }
     let users = or_none(session.run(users::list()).await, file.users.is_empty())?;
     Ok(Resources {
         topics,
         groups,
         users: users.into_iter().map(|(name, mechanisms)| (name, mechanisms.into_iter().collect())).collect(),
-        acls: or_none(session.run(acls::list(None)).await, file.acls.is_empty())?.into_iter().collect(),
+        acls,
         quotas: or_none(session.run(quotas::list()).await, file.quotas.is_empty())?.into_iter().collect(),
         subjects: SortedMap::new(),
+        copies,
     })
 }
 
@@ -40,14 +57,20 @@ fn or_none<T: Default>(listed: Result<T, ClientError>, is_optional: bool) -> Res
     }
 }
 
-async fn topics(session: &mut Session, file: &Declaration) -> Result<SortedMap<String, Topic>, ClientError> {
+async fn topics(
+    session: &mut Session,
+    file: &Declaration,
+) -> Result<(SortedMap<String, Topic>, Copies), ClientError> {
     let (answer, storage) = (session.metadata(None).await?, session.storage(None).await?);
     // The metadata lists both the old and the new replicas of a partition that moves.
     let moving = SortedMap::from_iter(or_none(session.run(moves::list(TIMEOUT_MS)).await, true)?);
+    let names = answer.topics.iter().filter(|it| !it.is_internal).map(topic_name);
+    let (copied, own): (SortedSet<_>, SortedSet<_>) = names.partition(|name| storage.mirror(name).is_some());
+    let copies = Copies { is_standby: own.is_empty() && !copied.is_empty(), topics: copied };
     let mut topics = SortedMap::new();
     for topic in &answer.topics {
         let name = topic_name(topic);
-        if (topic.is_internal || storage.mirror(&name).is_some()) && !file.topics.contains_key(&name) {
+        if (topic.is_internal || copies.topics.contains(&name)) && !file.topics.contains_key(&name) {
             continue;
         }
         let mut counts = topic.partitions.iter().map(|it| {
@@ -69,8 +92,12 @@ async fn topics(session: &mut Session, file: &Declaration) -> Result<SortedMap<S
         let is_named =
             |key: &str| file.topics.get(name).is_some_and(|it| it.value.settings.contains_key(key));
         topic.settings.retain(|key, _| !moves::THROTTLE_LISTS.contains(&key.as_str()) || is_named(key));
+        // The cluster may have added this itself, and a plan must never end tiering because the file is silent.
+        if file.topics.contains_key(name) && !is_named(TIERING) {
+            topic.settings.remove(TIERING);
+        }
     }
-    Ok(topics)
+    Ok((topics, copies))
 }
 
 /// The own settings of several topics, or of several groups. A topic that was just deleted is left out.
