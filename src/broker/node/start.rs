@@ -158,6 +158,15 @@ impl Node {
         Ok(Some((tls, newer)))
     }
 
+    /// Ends a start that has failed before `run`, so that the next one doesn't take it for a crash.
+    ///
+    /// # Errors
+    /// Always `why`.
+    pub fn abandon(self, why: String) -> Result<(), String> {
+        starts::record_failure(&self.ctx.start_barrier.dirs()[0], &why);
+        end(&self.ctx, &self.dirs, vec![Err(why)])
+    }
+
     /// Runs the shards until the process is asked to stop. `registry_port` is for the banner.
     ///
     /// # Errors

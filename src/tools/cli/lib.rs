@@ -143,6 +143,14 @@ fn run_node(conf: BrokerConf, log: ProcessLog, recent: RecentLog) -> Result<(), 
     let parser = SharedParser::start().map_err(|error| format!("no thread can be started: {error}"))?;
     let checker = Arc::new(ConfinedChecker::new(parser.clone()));
     let node = Node::open(conf, Box::new(move || Rc::new(log.clone())), recent, checker)?;
+    match serve_http(&node, parser) {
+        Ok(registry_port) => node.run(registry_port),
+        Err(why) => node.abandon(why),
+    }
+}
+
+/// Returns the port of the schema registry, if there is one.
+fn serve_http(node: &Node, parser: SharedParser) -> Result<Option<u16>, String> {
     let (id, conf, metrics) = (node.cluster_id(), node.conf(), node.metrics());
     ringlog_pages::serve(
         node.handle(),
@@ -153,8 +161,7 @@ fn run_node(conf: BrokerConf, log: ProcessLog, recent: RecentLog) -> Result<(), 
         parser.clone(),
     )?;
     let tls = node.http_tls(HttpListener::Registry)?;
-    let registry_port = ringlog_pages::serve_registry(node.handle(), id, conf, metrics, tls, parser)?;
-    node.run(registry_port)
+    ringlog_pages::serve_registry(node.handle(), id, conf, metrics, tls, parser)
 }
 
 fn format_dir(dir: &std::path::Path) -> Result<(), Vec<String>> {
