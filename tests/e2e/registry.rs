@@ -132,6 +132,23 @@ fn schemas_outlast_a_kill_and_reach_the_console_and_the_metrics() {
 }
 
 #[test]
+fn a_start_that_fails_on_the_port_is_no_crash() {
+    let scratch = Cluster::start("registry-port").stop();
+    #[expect(clippy::disallowed_types, reason = "another program has the port")]
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let launch = Launch::new(&scratch).shards(2).set("admin.listen", "");
+    let launch = launch.set("schema.registry.listener", taken.local_addr().unwrap());
+    assert!(!launch.spawn().wait().unwrap().success());
+    let starts = scratch.0.join("data/starts");
+    let cluster = Cluster::start_in(scratch, &|launch| launch);
+    let found = String::from_utf8(cluster.run("doctor", "").stdout).unwrap();
+    assert!(!found.contains("crash"), "{found}");
+    #[expect(clippy::disallowed_methods, reason = "the test reads what doctor reads")]
+    let starts = std::fs::read_to_string(starts).unwrap();
+    assert!(starts.contains(" clean schema.registry.listener"), "{starts}");
+}
+
+#[test]
 fn another_broker_has_a_schema_at_once_and_keeps_it_without_a_controller() {
     let dirs = ["registry-voter", "registry-follower"].map(TestDir::new);
     let sockets = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
@@ -205,8 +222,8 @@ fn the_acls_of_topics_guard_subjects_and_the_audit_log_has_changes_and_denials()
         has("User:alice", "orders-value", "ok") && has("User:admin", "hidden-value", "ok"),
         "{entries:?}"
     );
-    assert!(has("User:alice", "orders-value", "TOPIC_AUTHORIZATION_FAILED"), "{entries:?}");
-    assert!(has("User:alice", "", "CLUSTER_AUTHORIZATION_FAILED"), "{entries:?}");
+    assert!(has("User:alice", "orders-value", "denied"), "{entries:?}");
+    assert!(has("User:alice", "", "denied"), "{entries:?}");
     assert!(has("", "schema.registry.listener", "failed"), "{entries:?}");
     assert!(!entries.iter().any(|it| it["result"] == "unknown"), "{entries:?}");
 }

@@ -128,6 +128,12 @@ impl Entry {
         self
     }
 
+    /// The entry of something that an ACL has refused.
+    #[must_use]
+    pub fn denied(self) -> Self {
+        Entry { result: "denied".to_owned(), stream: Stream::Refusals, ..self }
+    }
+
     /// The entry as one line of JSON. Control characters are escaped, so it is safe to print on a terminal.
     #[must_use]
     pub fn into_line(mut self) -> String {

@@ -8,7 +8,7 @@ use super::trace::TracedRequest;
 use ringlog_api::{
     Context, FetchSessions, ProducerIdBlock, RefusedOperations, RequestHeader, SchemaAccess, api_name,
 };
-use ringlog_audit::{Entry, Stream, json};
+use ringlog_audit::{Entry, json};
 use ringlog_base::limits::DECODED_BYTES_MAX;
 use ringlog_base::memory::Allowance;
 use ringlog_base::memory::PoolKind;
@@ -121,7 +121,7 @@ fn log_refused(node: &NodeContext, ticket: &Ticket, refused: &RefusedOperations)
         let details =
             json!({ "operation": operation, "resource": resource, "request": api, "refused": total });
         let entry = Entry::change("authorize", name, details).by(&super::audit::author_of(header));
-        node.audit([Entry { result: "denied".to_owned(), stream: Stream::Refusals, ..entry }]);
+        node.audit([entry.denied()]);
     }
     let Some(suppressed) = node.may_log("authorizer") else { return };
     tracing::info!(
