@@ -79,10 +79,19 @@ fn a_subject_is_registered_compared_and_deleted() {
     assert_eq!(it.json(&format!("schema register a/b {shown}"))["version"], 1);
     assert_eq!(it.json("schema settings a/b --reset")["level"], "BACKWARD");
 
+    it.expect("schema settings 7 --set alias=a/b");
+    it.expect("schema settings seven --set alias=7");
+    assert!(it.refused("schema delete 7 --dry-run").contains("7 is an alias of a/b"));
+    assert!(it.refused("schema settings :.eu --level full").contains("ends with a colon"));
+
     it.expect("schema delete a/b 1");
     assert_eq!(it.json("schema list")["subjects"][0]["versions"], 1);
     assert_eq!(it.json("schema list a/b --deleted")["versions"][0]["deleted"], true);
     assert!(it.expect("schema delete a/b --permanent --dry-run").contains("ID 2 become unreadable"));
+    it.cluster.expect("topic create t --set value.schema.validation=id --set schema.subject.prefix=a/", "");
+    assert!(it.refused("schema delete a/b --permanent").contains("may hold records with the ID"));
+    assert_eq!(it.json("schema show a/b")["version"], 2, "a refusal changes nothing");
+    it.cluster.expect("topic delete t", "");
     assert_eq!(it.json("schema delete a/b --permanent")["versions"], json!([1, 2]));
     assert_eq!(it.expect("schema list --deleted"), "no subjects\n");
 }
@@ -118,6 +127,12 @@ fn an_import_keeps_ids_catches_up_and_stops_at_a_conflict() {
     let refusal = new.refused(&format!("schema import --from-topic --source {}", old.cluster.broker.address));
     assert!(refusal.contains("version 3 of a has the ID 10 in the source, but 200001 here"), "{refusal}");
     new.refused("schema show b");
+
+    new.expect("schema delete a 3");
+    new.expect("schema settings a --mode readonly");
+    new.expect(&format!("schema import --from-topic --source {}", old.cluster.broker.address));
+    let ids = new.json("schema list a --deleted")["versions"].as_array().unwrap().clone();
+    assert_eq!(Vec::from_iter(ids.iter().map(|it| it["id"].clone())), [7, 8, 10, 200_001]);
 }
 
 #[test]
@@ -150,6 +165,10 @@ fn a_plan_tries_out_levels_and_references_before_they_exist() {
     let plan = it.expect(&format!("plan {file}"));
     assert!(plan.contains("+   Gift item = 1;") && !plan.contains("Sold"), "{plan}");
     assert_eq!(it.json(&format!("apply {file}"))["applied"], 3);
+
+    let pinned = text.replace(r#"subject = "item" }"#, r#"subject = "item", version = 3 }"#);
+    let refusal = it.refused(&format!("plan {}", it.save("pinned.toml", &pinned)));
+    assert!(refusal.contains("version 3 of item, which the registry lacks"), "{refusal}");
 
     let exported = it.save("export.toml", &it.expect("export"));
     assert_eq!(it.json(&format!("plan {exported} --check")), json!({ "changes": [], "deletions": [] }));
@@ -188,4 +207,20 @@ fn what_consume_prints_is_produced_as_the_same_bytes() {
         "{}",
         raw("copy")
     );
+}
+
+#[cfg(feature = "schemas")]
+#[test]
+fn consume_reads_an_id_in_the_context_of_the_topics_prefix_or_subject() {
+    let it = Registry::start("schema-context");
+    it.expect(&format!("schema register orders-value {}", it.save("order.avsc", ORDER)));
+    let refund = it.save("pay.avsc", &ORDER.replace("id", "cents"));
+    assert_eq!(it.json(&format!("schema register :.us:acme.Refund {refund}"))["id"], 1);
+    it.cluster.expect("topic create pay --set schema.subject.prefix=:.us:acme.", "");
+    it.cluster.expect(&it.line("produce pay --value-schema :.us:acme.Refund"), "{\"cents\":5}\n");
+    assert_eq!(it.expect("consume pay -e"), "{\"cents\":5}\n");
+    it.expect(&format!("schema register :.us:pay-value {refund}"));
+    it.cluster.expect("topic alter pay --unset schema.subject.prefix", "");
+    it.cluster.expect(&it.line("produce pay --input json"), &it.expect("consume pay -e --json"));
+    assert_eq!(it.expect("consume pay -e"), "{\"cents\":5}\n".repeat(2));
 }

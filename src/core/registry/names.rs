@@ -48,6 +48,12 @@ pub fn qualify(context: &str, subject: &str) -> Name {
     (context_scope(context) + name).into()
 }
 
+/// The usual subjects of a topic's keys and values.
+#[must_use]
+pub fn subjects_of(topic: &str) -> [Name; 2] {
+    ["-key", "-value"].map(|suffix| [topic, suffix].concat().into())
+}
+
 /// The topic whose ACLs guard a subject, and with which a mirror copies it: `orders` for `orders-key` and `orders-value`, and
 /// else the subject's own name. The context doesn't count.
 #[must_use]

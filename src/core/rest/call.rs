@@ -53,10 +53,14 @@ impl<'a> Call<'a> {
         scope
     }
 
-    /// The subject that a name in the path stands for, which may be an alias.
+    /// The subject that a name in the path stands for, which may be an alias. A user who may read neither doesn't learn
+    /// the target's name from the denial.
     pub(crate) fn subject(&self, name: &str) -> Name {
         let subject = self.depend_on(self.qualify(name));
-        self.alias_of(&subject).map_or(subject, |target| self.depend_on(target))
+        match self.alias_of(&subject) {
+            Some(target) if self.may_read(&subject) || self.may_read(&target) => self.depend_on(target),
+            _ => subject,
+        }
     }
 
     pub(crate) fn live_versions(&self, subject: &str) -> impl DoubleEndedIterator<Item = Version> + use<'a> {

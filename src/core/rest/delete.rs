@@ -1,4 +1,6 @@
 //! Deletes versions, subjects and contexts. The controller refuses to delete what a schema refers to.
+//!
+//! With `force`, which is Ringlog's own, a live version is deleted for good in one step, so a refusal leaves it live.
 
 use crate::call::{Call, action, no_subject, no_version, version_number};
 use crate::outcome::{Change, Code, Decided, Outcome};
@@ -12,11 +14,11 @@ impl Call<'_> {
         let subject = self.subject_to_delete(name)?;
         let mut versions = Vec::from_iter(self.live_versions(&subject));
         if self.target.flag("permanent") {
-            if !versions.is_empty() {
+            if !versions.is_empty() && !self.target.flag("force") {
                 let why = format!("Subject '{subject}' must be soft-deleted before it is deleted for good.");
                 return Err(Code::SubjectNotSoftDeleted.stop(why));
             }
-            versions.extend(self.registry.versions(&subject));
+            versions = self.registry.versions(&subject).collect();
         } else if versions.is_empty() {
             let why =
                 format!("Subject '{subject}' was soft deleted. Set permanent=true to delete it for good.");
@@ -37,7 +39,7 @@ impl Call<'_> {
         match (version.is_deleted, self.target.flag("permanent")) {
             (true, false) => Err(Code::VersionSoftDeleted
                 .stop(format!("{it} was soft deleted. Set permanent=true to delete it for good."))),
-            (false, true) => Err(Code::VersionNotSoftDeleted
+            (false, true) if !self.target.flag("force") => Err(Code::VersionNotSoftDeleted
                 .stop(format!("{it} must be soft-deleted before it is deleted for good."))),
             _ => Ok(self.delete(&subject, &[version], version.number.into())),
         }

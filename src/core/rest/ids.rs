@@ -4,7 +4,7 @@ use crate::call::{Call, action, denial};
 use crate::inquiry::Specimen;
 use crate::outcome::{Code, Decided, Object, json_string};
 use ringlog_languages::Form;
-use ringlog_registry::{Name, Schema, SchemaKey, SchemaType, Version, context_of, qualify};
+use ringlog_registry::{Name, Schema, SchemaKey, SchemaType, Version, context_of, qualify, topic_of};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ impl<'a> Call<'a> {
     /// A readable version with the ID. The parameter `subject` chooses the context, and the version if that subject has one.
     fn holder(&self, id: &str) -> Decided<(Name, Version)> {
         let id: i32 = id.parse().map_err(|_| Code::NoRoute.stop("An ID is a whole number."))?;
-        let name = self.target.value("subject").unwrap_or_default();
+        let name = &*self.in_topics_context(self.target.value("subject").unwrap_or_default());
         let held_by = |subject: Name| {
             let version = self.registry.version_with_id(&subject, id)?;
             self.may_read(&subject).then_some((subject, version))
@@ -112,6 +112,14 @@ impl<'a> Call<'a> {
         }
         self.fresh()?;
         Err(denial(action::READ, &format!("ID {id}"), &format!("You may read no subject with the ID {id}.")))
+    }
+
+    /// A topic's prefix names the context of its records' IDs. Their readers send only the topic's subject.
+    fn in_topics_context(&self, subject: &str) -> Name {
+        match self.rights.subject_prefix(topic_of(subject)) {
+            Some(prefix) if self.target.context.is_none() => qualify(context_of(&prefix), subject),
+            _ => subject.into(),
+        }
     }
 
     /// The contexts in which a read looks as well, if the client has named none.

@@ -2,9 +2,10 @@
 //!
 //! The body has `versions`, `configs` and `modes`, whose entries are values of Confluent's topic `_schemas`, and `idFloor`.
 //! A version comes after those that it refers to, or in the same batch. With `dryRun=true` nothing changes.
+//! A soft-deleted version makes room for another with its number.
 
 use crate::body::{Sent, list, number, text};
-use crate::call::{Call, GLOBAL_SCOPE, action, check_subject};
+use crate::call::{Call, GLOBAL_SCOPE, action, check_subject, enclosing};
 use crate::compatibility::shortened;
 use crate::config::{config_step, updated};
 use crate::contract::hash;
@@ -30,10 +31,12 @@ impl Call<'_> {
         let mut after = self.registry.clone();
         let edits = after.rehearse(steps.clone()).map_err(|why| Code::NotPermitted.stop(why))?;
         let [mut versions, mut configs, mut modes] = [0; 3];
+        // A subject's own mode comes from the source, and so must not stop the next import.
+        let count = |scope: &str| self.require_writable(&enclosing(scope)).map(|()| 1);
         for edit in &edits {
             match edit {
-                Edit::Version { subject, .. } => versions += self.require_writable(subject).map(|()| 1)?,
-                Edit::Config { scope, .. } => configs += self.require_writable(scope).map(|()| 1)?,
+                Edit::Version { subject, .. } => versions += count(subject)?,
+                Edit::Config { scope, .. } => configs += count(scope)?,
                 Edit::Mode { .. } => modes += 1,
                 _ => {}
             }
@@ -66,9 +69,9 @@ impl Call<'_> {
             return Err(Code::BodyTooLarge.stop(format!("A batch may have at most {ENTRIES_MAX} entries.")));
         }
         let mut steps = Vec::from_iter(number(batch, "idFloor").map_err(malformed)?.map(Step::RaiseIdFloor));
-        for entry in versions {
-            steps.push(self.version_step(entry)?);
-        }
+        let additions = versions.iter().map(|entry| self.version_step(entry)).collect::<Decided<Vec<_>>>()?;
+        steps.extend(self.displacements(&additions));
+        steps.extend(additions);
         let is_global = |entry: &&Value| entry["subject"] == GLOBAL_SCOPE;
         for entry in configs.iter().chain(modes).filter(is_global) {
             warnings.push(format!(
@@ -83,6 +86,28 @@ impl Call<'_> {
             steps.push(Step::SetMode { scope: self.scope_of(entry)?, mode: Some(mode_in(entry)?) });
         }
         Ok(steps)
+    }
+
+    fn displacements(&self, additions: &[Step]) -> Vec<Step> {
+        let mut wanted = SortedMap::<&Name, SortedMap<i32, Option<i32>>>::new();
+        for step in additions {
+            if let Step::Add { subject, number, id, .. } = step {
+                wanted.entry(subject).or_default().insert(*number, *id);
+            }
+        }
+        let mut steps = Vec::new();
+        for (subject, ids) in wanted {
+            let above = ids.keys().next_back().copied().unwrap_or(0);
+            let in_the_way = ids.iter().filter_map(|(number, id)| {
+                self.registry.version(subject, *number).filter(|own| own.is_deleted && Some(own.id) != *id)
+            });
+            steps.extend(in_the_way.map(|version| Step::Displace {
+                subject: subject.clone(),
+                version,
+                above,
+            }));
+        }
+        steps
     }
 
     fn scope_of(&self, entry: &Value) -> Decided<Name> {

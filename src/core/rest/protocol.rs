@@ -1,7 +1,7 @@
 //! What an `Exchange` and its shell tell each other.
 
 use ringlog_languages::{Answer, Question};
-use ringlog_registry::{Proposal, Refusal};
+use ringlog_registry::{Name, Proposal, Refusal};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
@@ -36,10 +36,15 @@ pub enum Access {
     Configure,
 }
 
-/// What the request's user may do.
+/// What the request's user may do, and what the cluster's topics say about subjects.
 pub trait Rights {
     /// `scope` is a qualified subject, a context such as `:.eu:`, or empty for the default context.
     fn allows(&self, access: Access, scope: &str) -> bool;
+
+    /// A topic's `schema.subject.prefix`.
+    fn subject_prefix(&self, _topic: &str) -> Option<Name> {
+        None
+    }
 }
 
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use crate::registry::{Registry, path_of};
 use crate::task::{Job, PackedSource, Reply, Task};
 use crate::{Framed, PAYLOAD_BYTES_MAX, SchemaId};
 use ringlog_base::SortedMap;
-use ringlog_registry::context_of;
+use ringlog_registry::Name;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub struct RecordEncoder {
     registry: Registry,
     servers: HttpServers,
     parser: Parser,
-    by_id: SortedMap<SchemaId, Encoding>,
+    by_id: SortedMap<(Name, SchemaId), Encoding>,
 }
 
 impl RecordEncoder {
@@ -71,14 +71,18 @@ impl RecordEncoder {
         }
     }
 
+    /// The registry chooses the context of the ID by `subject`.
+    ///
     /// # Errors
     /// A sentence that says why there is no such schema.
-    pub fn by_id(&mut self, id: SchemaId) -> Result<Encoding, String> {
-        if !self.by_id.contains_key(&id) {
-            let (_, source) = self.registry.with_references(&path_of(".", id), ".", &mut self.servers)?;
-            self.by_id.insert(id, Encoding { id, source: PackedSource::new(&source) });
+    pub fn by_id(&mut self, subject: &Name, id: SchemaId) -> Result<Encoding, String> {
+        let key = (subject.clone(), id);
+        if !self.by_id.contains_key(&key) {
+            let (_, source) =
+                self.registry.with_references(&path_of(subject, id), subject, &mut self.servers)?;
+            self.by_id.insert(key.clone(), Encoding { id, source: PackedSource::new(&source) });
         }
-        Ok(self.by_id[&id].clone())
+        Ok(self.by_id[&key].clone())
     }
 
     /// The latest version of a subject.
@@ -87,7 +91,7 @@ impl RecordEncoder {
     /// A sentence that says why there is none.
     pub fn by_subject(&mut self, subject: &str) -> Result<Encoding, String> {
         let path = format!("/subjects/{}/versions/latest", in_path(subject)?);
-        let (id, source) = self.registry.with_references(&path, context_of(subject), &mut self.servers)?;
+        let (id, source) = self.registry.with_references(&path, subject, &mut self.servers)?;
         let id = SchemaId::Number(id.ok_or("The schema registry names no ID.")?);
         Ok(Encoding { id, source: PackedSource::new(&source) })
     }

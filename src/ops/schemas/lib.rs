@@ -68,7 +68,7 @@ use registry::{Registry, Servers};
 use ringlog_base::SortedMap;
 use ringlog_base::limits::PARSER_BYTES_MAX;
 use ringlog_conf::SchemaRegistrySettings;
-use ringlog_registry::{Name, context_of};
+use ringlog_registry::Name;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -198,7 +198,7 @@ impl SchemaRegistry {
         RecordDecoder {
             source: self,
             deadline: None,
-            context: context_of("").into(),
+            subject: "".into(),
             prepared: SortedMap::new(),
             prepared_bytes: 0,
         }
@@ -212,7 +212,7 @@ pub struct RecordDecoder<'a> {
     /// The schemas that the child has parsed, or the notes about its failures. Otherwise each record with a bad schema would
     /// cost a process, and the time until that fails.
     prepared: SortedMap<(Name, SchemaId), Prepared>,
-    context: Name,
+    subject: Name,
     prepared_bytes: usize,
 }
 
@@ -224,11 +224,9 @@ impl RecordDecoder<'_> {
         self.deadline = Some(deadline);
     }
 
-    /// The next IDs count in the context of this subject or prefix, if the registry is asked over HTTP.
-    pub fn set_context_of(&mut self, subject: &str) {
-        if *self.context != *context_of(subject) {
-            self.context = context_of(subject).into();
-        }
+    /// The subject by which a registry that is asked over HTTP chooses the context of the next IDs.
+    pub fn set_subject(&mut self, subject: &Name) {
+        self.subject = subject.clone();
     }
 
     /// Blocks until the registry and the child process have answered, or have missed their time limits.
@@ -256,7 +254,7 @@ impl RecordDecoder<'_> {
 
     /// Gets a schema, and has the child process parse it.
     fn prepare(&mut self, id: SchemaId) -> Result<Prepared, String> {
-        let key = (self.context.clone(), id);
+        let key = (self.subject.clone(), id);
         if let Some(prepared) = self.prepared.get(&key) {
             return Ok(prepared.clone());
         }

@@ -5,7 +5,7 @@ use crate::SchemaId;
 use crate::client::in_path;
 use ringlog_base::{SortedMap, SortedSet};
 use ringlog_languages::Source;
-use ringlog_registry::{SchemaType, context_of, context_scope, qualify};
+use ringlog_registry::{SchemaType, context_of, qualify};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,9 +50,17 @@ pub(crate) trait Servers: Send {
 #[serde(rename_all = "camelCase")]
 struct Document {
     id: Option<i32>,
+    subject: Option<String>,
     schema: String,
     schema_type: Option<SchemaType>,
     references: Option<Vec<Reference>>,
+}
+
+impl Document {
+    /// Older registries don't say in which subject they have found an ID.
+    fn context<'a>(&'a self, requested: &'a str) -> &'a str {
+        context_of(self.subject.as_deref().unwrap_or(requested))
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -92,10 +100,11 @@ struct Search<'a> {
     bytes: usize,
 }
 
-pub(crate) fn path_of(context: &str, id: SchemaId) -> String {
+/// The registry chooses the context of the ID by the subject, which may be empty.
+pub(crate) fn path_of(subject: &str, id: SchemaId) -> String {
     match id {
-        SchemaId::Number(_) if let Ok(scope) = in_path(&context_scope(context)) => {
-            format!("/schemas/ids/{id}?subject={scope}")
+        SchemaId::Number(_) if let Ok(subject) = in_path(subject) => {
+            format!("/schemas/ids/{id}?subject={subject}")
         }
         SchemaId::Number(_) => format!("/schemas/ids/{id}"),
         SchemaId::Guid(_) => format!("/schemas/guids/{id}"),
@@ -109,31 +118,31 @@ impl Registry {
     /// A sentence that says why there is no schema.
     pub(crate) fn schema(
         &mut self,
-        (context, id): (&str, SchemaId),
+        (subject, id): (&str, SchemaId),
         servers: &mut dyn Servers,
         deadline: Option<Instant>,
     ) -> Result<Source, String> {
         let mut search = Search { servers, deadline, names: SortedSet::new(), files: Vec::new(), bytes: 0 };
-        let document = self.document(&path_of(context, id), &mut search)?;
+        let document = self.document(&path_of(subject, id), &mut search)?;
         let schema_type = document.schema_type.unwrap_or_default();
         // The payload of a JSON Schema is readable without the schema.
         if schema_type != SchemaType::Json {
-            self.collect("", context, &document, &mut search)?;
+            self.collect("", document.context(subject), &document, &mut search)?;
         }
         Ok(Source { schema_type, files: search.files })
     }
 
-    /// The schema at a path of this context, also with the references of a JSON schema, and its ID if the response has it.
+    /// The schema at a path that was chosen by this subject, also with the references of a JSON schema, and its ID if the response has it.
     pub(crate) fn with_references(
         &mut self,
         path: &str,
-        context: &str,
+        subject: &str,
         servers: &mut dyn Servers,
     ) -> Result<(Option<i32>, Source), String> {
         let mut search =
             Search { servers, deadline: None, names: SortedSet::new(), files: Vec::new(), bytes: 0 };
         let document = self.document(path, &mut search)?;
-        self.collect("", context, &document, &mut search)?;
+        self.collect("", document.context(subject), &document, &mut search)?;
         Ok((
             document.id,
             Source { schema_type: document.schema_type.unwrap_or_default(), files: search.files },
@@ -141,8 +150,8 @@ impl Registry {
     }
 
     /// Remembers that a schema can't be used.
-    pub(crate) fn refuse(&mut self, (context, id): (&str, SchemaId), note: String, now: Instant) {
-        self.keep(&path_of(context, id), Err(note), 0, now);
+    pub(crate) fn refuse(&mut self, (subject, id): (&str, SchemaId), note: String, now: Instant) {
+        self.keep(&path_of(subject, id), Err(note), 0, now);
     }
 
     /// Adds a document to the files, after its references. `REFERENCES_MAX` limits the recursion.

@@ -108,6 +108,8 @@ fn references_are_pinned_resolved_and_kept() {
     assert_eq!(resolved["references"], referring("W", "P", "part")["references"]);
     assert_eq!(cluster.ok("POST /subjects/whole", json!({"schema": resolved["schema"]}))["id"], 2);
     cluster.fails("DELETE /subjects/part", NONE, 42206);
+    cluster.fails("DELETE /subjects/part/versions/1?permanent=true&force=true", NONE, 42206);
+    assert_eq!(cluster.get("/subjects/part/versions"), json!([1]));
     cluster.ok("DELETE /subjects/whole", NONE);
     cluster.ok("DELETE /subjects/part", NONE);
     assert_has(

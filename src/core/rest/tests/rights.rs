@@ -61,6 +61,21 @@ fn neither_a_reference_nor_an_alias_widens_the_rights() {
 }
 
 #[test]
+fn a_denial_does_not_name_the_target_of_a_hidden_alias() {
+    let mut cluster = cluster();
+    cluster.elsewhere("PUT /config/old", json!({"alias": "copy"}));
+    cluster.broker = cluster.controller.clone();
+    for line in [
+        "GET /subjects/old/versions/1",
+        "POST /subjects/old/versions",
+        "POST /compatibility/subjects/old/versions",
+    ] {
+        cluster.fails(line, record("R", &[]), 40301);
+        assert_eq!(cluster.audit.take().unwrap().1, "old", "{line}");
+    }
+}
+
+#[test]
 fn each_change_needs_its_right() {
     let mut cluster = cluster();
     cluster.elsewhere("PUT /mode/mine?force=true", json!({"mode": "IMPORT"}));

@@ -10,7 +10,7 @@ use ringlog_base::ErrorCode;
 use ringlog_base::memory::{Lease, Share};
 use ringlog_http::{ApiRequest, ApiResponse, UNCOUNTED_BYTES_MAX, User};
 use ringlog_peer::query::Done;
-use ringlog_registry::{Proposal, Refusal, topic_of};
+use ringlog_registry::{Proposal, Refusal};
 use ringlog_rest::{Effect, Event, Exchange, Method, Request, Response};
 use ringlog_schemas::{Job, Reply, Task};
 use ringlog_security::Principal;
@@ -105,14 +105,14 @@ async fn finish(
     announced: Option<u64>,
 ) -> ApiResponse {
     let entry = response.audit.take().map(|(action, scope, details)| {
+        let entry = Entry::change(action, &scope, details).by(&author(user));
         let error = match response.status {
             ..400 => ErrorCode::None,
-            403 if topic_of(&scope).is_empty() => ErrorCode::ClusterAuthorizationFailed,
-            403 => ErrorCode::TopicAuthorizationFailed,
+            403 => return entry.denied(),
             500.. => ErrorCode::RequestTimedOut,
             _ => ErrorCode::InvalidRequest,
         };
-        Entry::change(action, &scope, details).by(&author(user)).ended([error.code()])
+        entry.ended([error.code()])
     });
     if (entry.is_some() || announced.is_some()) && service.node.audit(entry, announced) {
         audit_written(service).await;
@@ -186,13 +186,16 @@ impl Run {
 
     fn step(mut self: Box<Self>, event: Event) -> (Box<Self>, Next) {
         let metadata = self.service.node.metadata().expect("requests wait for the start");
+        let step = |authorizer: Option<Authorizer<'_>>| {
+            self.exchange.step(metadata.registry(), &UserRights { cluster: &metadata, authorizer }, event)
+        };
         let effect = match &self.service.authorizer {
-            None => self.exchange.step(metadata.registry(), &UserRights(None), event),
+            None => step(None),
             Some(settings) => {
                 let principal = &Principal::from_text(self.user.principal.as_str().into());
                 let host = &self.user.address.to_string();
                 let authorizer = Authorizer { settings, acls: metadata.acls(), principal, host };
-                self.exchange.step(metadata.registry(), &UserRights(Some(authorizer)), event)
+                step(Some(authorizer))
             }
         };
         let next = match effect {

@@ -189,11 +189,10 @@ struct Printer<'a> {
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
 pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), ClientError> {
     let mut registry = flags.registry()?;
-    let mut schemas = Schemas::new(registry.as_mut().map(SchemaRegistry::decoder));
+    let schemas = Schemas::new(registry.as_mut().map(SchemaRegistry::decoder), &flags.topics);
     let (mut names, mut places) = (SortedMap::new(), Vec::new());
     for name in &flags.topics {
         let topic = session.topic(name).await?;
-        schemas.learn_context(session, name).await?;
         let all: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
         if let Some(unknown) = flags.partition.iter().find(|partition| !all.contains(partition)) {
             let why = format!("{name} has no partition {unknown}");

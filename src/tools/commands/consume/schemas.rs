@@ -1,11 +1,9 @@
 //! Decodes the keys and values that have a schema in a registry.
 
-use crate::session::Session;
-use ringlog_admin::settings::{self, Resource};
 use ringlog_base::escape::printable;
 use ringlog_base::{SortedMap, SortedSet};
-use ringlog_client::ClientError;
 use ringlog_lines::{Decoding, Decodings, RecordFormat};
+use ringlog_registry::{Name, subjects_of};
 use ringlog_schemas::{Framed, MessageType, RecordDecoder, RecordPart, SchemaType};
 use ringlog_wire::batch::RecordView;
 
@@ -15,29 +13,15 @@ const NOTES_MAX: usize = 20;
 pub(super) struct Schemas<'a> {
     /// `None` without a registry.
     decoder: Option<RecordDecoder<'a>>,
-    /// The topics' `schema.subject.prefix`, which may name a context.
-    prefixes: SortedMap<String, String>,
+    /// The subjects of each topic's keys and values.
+    subjects: SortedMap<String, [Name; 2]>,
     printed_notes: SortedSet<String>,
 }
 
 impl<'a> Schemas<'a> {
-    pub(super) fn new(decoder: Option<RecordDecoder<'a>>) -> Self {
-        Schemas { decoder, prefixes: SortedMap::new(), printed_notes: SortedSet::new() }
-    }
-
-    /// A user without DescribeConfigs on the topic gets the context of the registry's URL.
-    pub(super) async fn learn_context(
-        &mut self,
-        session: &mut Session,
-        topic: &str,
-    ) -> Result<(), ClientError> {
-        if self.has_registry() {
-            let (resource, name) = (Resource::Topic(topic.to_owned()), ringlog_conf::topic::SCHEMA_KEYS[2]);
-            let found = session.run(settings::describe(&resource, Some(&[name]), false).catching()).await?;
-            let prefix = found.into_iter().flatten().find(|it| it.name == name).and_then(|it| it.value);
-            self.prefixes.extend(prefix.map(|it| (topic.to_owned(), it.to_string())));
-        }
-        Ok(())
+    pub(super) fn new(decoder: Option<RecordDecoder<'a>>, topics: &[String]) -> Self {
+        let subjects = topics.iter().map(|it| (it.clone(), subjects_of(it))).collect();
+        Schemas { decoder, subjects, printed_notes: SortedSet::new() }
     }
 
     pub(super) fn has_registry(&self) -> bool {
@@ -52,10 +36,10 @@ impl<'a> Schemas<'a> {
         format: &RecordFormat,
     ) -> Decodings {
         let Some(decoder) = &mut self.decoder else { return Decodings::default() };
-        decoder.set_context_of(self.prefixes.get(topic).map_or("", String::as_str));
         let [shows_key, shows_value] = format.shows();
         let mut read = |part, name: &str, bytes: Option<&[u8]>| {
             let framed = Framed::find(part, bytes?, record.headers)?;
+            decoder.set_subject(&self.subjects[topic][part as usize]);
             let (id, reading, printed) = (framed.id, decoder.decode(&framed), &mut self.printed_notes);
             if let Some(note) = &reading.note
                 && printed.len() < NOTES_MAX

@@ -4,7 +4,7 @@ use super::{Input, Produce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringlog_base::SortedMap;
-use ringlog_registry::Guid;
+use ringlog_registry::{Guid, Name, subjects_of};
 use ringlog_schemas::{Encoding, MessageType, RecordEncoder, SchemaId};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Value, from_str, json};
@@ -17,6 +17,8 @@ type Fields = SortedMap<String, String>;
 pub(super) struct Schemas<'a> {
     flags: &'a Produce,
     encoder: RecordEncoder,
+    /// The subjects of the topic's keys and values.
+    subjects: [Name; 2],
     /// The schemas that the flags name for keys and for values.
     named: [Option<Encoding>; 2],
     /// The number of lines so far.
@@ -33,15 +35,16 @@ impl<'a> Schemas<'a> {
             Input::Text => None,
         };
         let Some(mut encoder) = access.map(RecordEncoder::new) else { return Ok(None) };
-        let mut find = |name: &String| {
+        let subjects = subjects_of(&flags.topic);
+        let mut find = |part: usize, name: &String| {
             let found = match name.parse() {
-                Ok(id) => encoder.by_id(SchemaId::Number(id)),
+                Ok(id) => encoder.by_id(&subjects[part], SchemaId::Number(id)),
                 Err(_) => encoder.by_subject(name),
             };
             found.map_err(|why| format!("{name}: {why}"))
         };
-        let [key, value] = names.map(|name| name.as_ref().map(&mut find).transpose());
-        Ok(Some(Schemas { flags, encoder, named: [key?, value?], lines: 0 }))
+        let [key, value] = [0, 1].map(|part| names[part].as_ref().map(|name| find(part, name)).transpose());
+        Ok(Some(Schemas { flags, encoder, subjects, named: [key?, value?], lines: 0 }))
     }
 
     /// Returns the lines up to the first that doesn't fit, and what is wrong with that. `None` if no line has a schema.
@@ -131,7 +134,7 @@ impl<'a> Schemas<'a> {
                     .or_else(guid)
                     .ok_or_else(|| format!("has a wrong {name}_schema_id"))?;
                 self.encoder
-                    .by_id(id)
+                    .by_id(&self.subjects[part], id)
                     .map_err(|why| format!("needs the schema {id}: {}", why.trim_end_matches('.')))?
             }
         };

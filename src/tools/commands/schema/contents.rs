@@ -55,6 +55,11 @@ impl Schema {
         self.references.as_deref().unwrap_or_default()
     }
 
+    /// Whether it has metadata or rules.
+    pub(crate) fn has_contract(&self) -> bool {
+        self.metadata.is_some() || self.rule_set.is_some()
+    }
+
     /// About the size of its JSON.
     pub(crate) fn bytes(&self) -> usize {
         let references = self.references().iter().map(|it| it.name.len() + it.subject.len() + 50);
@@ -209,7 +214,11 @@ pub(crate) fn versions(client: &mut RegistryClient) -> Result<Versions, String> 
     };
     let mut all = listed(true)?;
     if all.values().any(|it| it.deleted.is_none()) {
-        let live = listed(false)?;
+        let mut live = listed(false)?;
+        // Karapace takes the flag to mean the opposite.
+        if live.len() > all.len() {
+            std::mem::swap(&mut live, &mut all);
+        }
         all.iter_mut().for_each(|(place, it)| it.deleted = Some(!live.contains_key(place)));
     }
     let unlisted = Vec::from_iter(subjects.into_keys().filter(|it| of_subject(&all, it).next().is_none()));
@@ -237,9 +246,14 @@ pub(crate) fn read(client: &mut RegistryClient) -> Result<Contents, String> {
     let scopes = Vec::from_iter(
         SortedSet::from_iter(contexts.map(context_scope)).into_iter().chain(subjects.iter().cloned()),
     );
+    let mut modes = own(client, "mode", &scopes)?;
+    // Karapace answers for each subject with the registry's mode. As own modes, these would override a later change of that one.
+    if subjects.iter().all(|it| modes.get(it) == modes.get(&context_scope(context_of(it)))) {
+        modes.retain(|scope, _| !subjects.contains(scope));
+    }
     Ok(Contents {
         configs: own(client, "config", &scopes)?,
-        modes: own(client, "mode", &scopes)?,
+        modes,
         highest_id: versions.values().map(|it| it.id).max().unwrap_or(0),
         versions,
         subjects,

@@ -31,11 +31,18 @@ pub struct Settings {
 
 pub(super) fn run(client: &mut RegistryClient, flags: &Settings) -> Result<Report, String> {
     let scope = flags.subject.as_deref().unwrap_or_default();
+    if scope.strip_prefix(":.").is_some_and(|rest| !rest.contains(':')) {
+        return Err(format!("the name of a context ends with a colon, as in {scope}:"));
+    }
     let (config_path, mode_path) = (scope_path("config", scope)?, scope_path("mode", scope)?);
-    let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
+    let value = |text: &str| match serde_json::from_str(text) {
+        Ok(value @ (Value::Object(_) | Value::Bool(_))) => value,
+        _ => Value::from(text),
+    };
     let mut config = Object::from_iter(flags.set.iter().map(|it| (it.name.clone(), value(&it.value))));
     config.extend(flags.level.iter().map(|level| ("compatibility".to_owned(), level.as_str().into())));
-    let mut changes = Vec::new();
+    // Without `force`, a scope that has schemas refuses the mode IMPORT.
+    let (mut changes, forced_path) = (Vec::new(), format!("{mode_path}?force=true"));
     if flags.reset {
         // The registry's own mode can't be removed.
         let open = ("PUT", &mode_path, Some(json!({ "mode": "READWRITE" })));
@@ -48,11 +55,14 @@ pub(super) fn run(client: &mut RegistryClient, flags: &Settings) -> Result<Repor
     if let Some(mode) = flags.mode.as_deref().map(str::to_uppercase) {
         // Settings can't be changed while the mode is read-only.
         let at = if mode == "READWRITE" && !flags.reset { 0 } else { changes.len() };
-        changes.insert(at, ("PUT", &mode_path, Some(json!({ "mode": mode }))));
+        changes.insert(at, ("PUT", &forced_path, Some(json!({ "mode": mode }))));
     }
-    for (method, path, body) in changes {
+    for (done, (method, path, body)) in changes.into_iter().enumerate() {
         match client.call::<Value>(method, path, body.as_ref()) {
-            Err(Refusal { status: Some(404), .. }) if method == "DELETE" => {}
+            Err(Refusal { status: Some(404 | 405), .. }) if method == "DELETE" => {}
+            Err(refusal) if done > 0 => {
+                return Err(format!("only some settings were changed: {}", refusal.message));
+            }
             answer => {
                 warn(&serde_json::from_value::<Vec<String>>(answer?["warnings"].clone()).unwrap_or_default())
             }

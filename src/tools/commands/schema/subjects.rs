@@ -4,7 +4,7 @@ use super::contents::{self, Schema, Version};
 use crate::confirm::ConfirmFlags;
 use crate::report::{Cell, Report, Table};
 use ringlog_base::escape::{printable_json, printable_lines};
-use ringlog_registry::SchemaType;
+use ringlog_registry::{SchemaType, context_of, context_scope, qualify};
 use ringlog_schemas::{Api as _, RegistryClient, difference, in_path, readable};
 use serde_json::{Value, json};
 
@@ -117,6 +117,15 @@ pub(super) fn delete(
     confirm: &ConfirmFlags,
 ) -> Result<Report, String> {
     let mut versions = contents::versions_of(client, subject)?;
+    // Reads follow an alias, and deletions don't.
+    let own_name = |name: &str| name[context_scope(context_of(name)).len()..].to_owned();
+    if let Some(other) = versions.iter().find(|it| own_name(&it.subject) != own_name(&qualify(".", subject)))
+    {
+        return Err(format!(
+            "{subject} is an alias of {}; `ringlog schema settings --reset` removes that",
+            other.subject
+        ));
+    }
     versions.retain(|it| number.is_none_or(|number| i64::from(number) == i64::from(it.version)));
     let is_live = versions.iter().any(|it| !it.is_deleted());
     let what = number.map_or_else(|| format!("subject {subject}"), |it| format!("version {it} of {subject}"));
@@ -138,12 +147,14 @@ pub(super) fn delete(
     }
     let version = number.map(|it| format!("/versions/{it}")).unwrap_or_default();
     let path = format!("/subjects/{}{version}", in_path(subject)?);
-    if is_live {
-        client.call::<Value>("DELETE", &path, None)?;
-    }
-    if is_permanent {
-        let deleted = client.call::<Value>("DELETE", &format!("{path}?permanent=true"), None);
-        deleted.map_err(|refusal| format!("{what} is only soft-deleted: {}", refusal.message))?;
+    let mut delete = |query| client.call::<Value>("DELETE", &format!("{path}{query}"), None);
+    match delete(if is_permanent { "?permanent=true&force=true" } else { "" }) {
+        // Other registries ignore `force`, and want a soft deletion first.
+        Err(refusal) if refusal.status == Some(404) && is_permanent && is_live => {
+            delete("")?;
+            delete("?permanent=true").map_err(|it| format!("{what} is only soft-deleted: {}", it.message))?;
+        }
+        deleted => _ = deleted?,
     }
     let numbers =
         Vec::from_iter(versions.iter().filter(|it| is_permanent || !it.is_deleted()).map(|it| it.version));

@@ -41,12 +41,12 @@ impl Changes {
                     "version {version} of {subject} has the ID {id}, which is another schema in version {} of {} {side}",
                     holder.version, holder.subject
                 ));
-            } else if let Some(old) = old.filter(|old| old.id != *id) {
+            } else if let Some(old) = old.filter(|old| old.id != *id && !old.is_deleted()) {
                 let here = old.id;
                 changes.conflicts.push(format!(
-                    "version {version} of {subject} has the ID {id} in the source, but {here} here"
+                    "version {version} of {subject} has the ID {id} in the source, but {here} here; soft-delete it here, and it makes room"
                 ));
-            } else if old.is_none_or(|old| old.is_deleted() != new.is_deleted()) {
+            } else if old.is_none_or(|old| old.id != *id || old.is_deleted() != new.is_deleted()) {
                 changes
                     .versions
                     .insert(place.clone(), Version { deleted: Some(new.is_deleted()), ..new.clone() });
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(
             conflicts,
             [
-                "version 1 of a has the ID 2 in the source, but 1 here",
+                "version 1 of a has the ID 2 in the source, but 1 here; soft-delete it here, and it makes room",
                 "version 1 of b has the ID 1, which is another schema in version 1 of a here",
                 "version 1 of c has the ID 2, which is another schema in version 1 of a in the source",
             ]

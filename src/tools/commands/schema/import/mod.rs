@@ -168,7 +168,7 @@ pub(super) async fn run(
         Vec::from_iter(closed.map(|(it, _)| if it.is_empty() { "(default context)" } else { it }.to_owned()));
     if !closed.is_empty() {
         let (closed, remedy) =
-            (named("scope", &closed), "`ringlog schema settings --mode readwrite` changes that");
+            (named("scope", &closed), "`ringlog schema settings [SUBJECT] --mode readwrite` changes that");
         counts.warnings.push(format!("as in the source, clients can't register in {closed}; {remedy}"));
     }
     warn(&counts.warnings);

@@ -27,15 +27,19 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Takes the next record. A null value removes what its key names.
+    /// Takes the next record. A null value removes what its key names, and so does Karapace's empty one.
     pub(super) fn take(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), serde_json::Error> {
         let Key { keytype, subject, version } = from_slice(key)?;
         let subject = qualify(".", &subject.unwrap_or_default()).to_string();
         let Contents { versions, configs, modes, .. } = &mut self.contents;
-        match (keytype.as_str(), value) {
+        match (keytype.as_str(), value.filter(|it| !it.is_empty())) {
             ("SCHEMA", Some(value)) => self.add(Version { subject, ..from_slice(value)? }),
             ("SCHEMA", None) => {
-                versions.remove(&(subject.clone(), version.unwrap_or(0)));
+                let removed = versions.remove(&(subject.clone(), version.unwrap_or(0)));
+                // The settings end with the last version. Karapace writes no record for that.
+                if removed.is_some() && of_subject(versions, &subject).next().is_none() {
+                    configs.remove(&subject);
+                }
                 self.contents.subjects.insert(subject);
             }
             ("DELETE_SUBJECT", Some(value)) => {
@@ -126,6 +130,19 @@ mod tests {
         assert_eq!((state(replay), replay.contents.highest_id), ("a/3=3 ab/1=1-".to_owned(), 9));
         take(replay, "CLEAR_SUBJECT", None, &json!({}));
         assert_eq!(state(replay), "a/3=3");
+    }
+
+    #[test]
+    fn an_empty_value_removes_a_version_and_the_last_one_takes_the_settings_along() {
+        let replay = &mut Replay::default();
+        add(replay, "a", 1, 1, "x");
+        add(replay, "a", 2, 2, "y");
+        take(replay, "CONFIG", Some("a"), &json!({ "compatibilityLevel": "NONE" }));
+        for (version, left, configs) in [(1, "a/2=2", 1), (2, "", 0)] {
+            let key = json!({ "keytype": "SCHEMA", "subject": "a", "version": version });
+            replay.take(key.to_string().as_bytes(), Some(b"")).unwrap();
+            assert_eq!((&*state(replay), replay.contents.configs.len()), (left, configs));
+        }
     }
 
     #[test]
