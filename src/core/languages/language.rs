@@ -12,6 +12,8 @@ pub enum Form {
     Normalized,
     /// A text that is equal for two schemas if a lookup of one finds the other. Its hash is stored, so it must never change.
     Likeness,
+    /// The likeness of an imported schema. It also leaves out what Karapace changes when it stores a text.
+    Imported,
     /// `format=resolved`: Avro with its references inlined. For other languages it is `Stored`.
     Resolved,
     /// `format=serialized`: Protobuf's descriptor in base64. For other languages it is `Stored`.

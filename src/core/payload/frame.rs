@@ -14,10 +14,7 @@ impl fmt::Display for SchemaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SchemaId::Number(number) => write!(f, "{number}"),
-            SchemaId::Guid(guid) => {
-                let hex = format!("{guid:032x}");
-                write!(f, "{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
-            }
+            SchemaId::Guid(guid) => ringlog_registry::Guid(guid.to_be_bytes()).fmt(f),
         }
     }
 }

@@ -153,7 +153,7 @@ impl Call<'_> {
         for edit in edits {
             if let Edit::Schema { key, schema } = edit {
                 let specimen = Specimen::stored(key.clone(), schema);
-                inquiries.push(Inquiry::Print { specimen, is_new: false, forms: vec![Form::Likeness] });
+                inquiries.push(Inquiry::Print { specimen, is_new: false, forms: vec![Form::Imported] });
                 keys.push(key);
             }
         }

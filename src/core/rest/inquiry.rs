@@ -95,7 +95,7 @@ impl Inquiries {
         let facts = match (answer, &inquiry) {
             (Answer::Printed(texts), Inquiry::Print { forms, .. }) if texts.len() == forms.len() => {
                 Ok(forms.iter().zip(texts).fold(Facts::default(), |facts, (form, text)| match form {
-                    Form::Likeness => Facts { likeness: hash(text.as_bytes()), ..facts },
+                    Form::Likeness | Form::Imported => Facts { likeness: hash(text.as_bytes()), ..facts },
                     _ => Facts { text, ..facts },
                 }))
             }

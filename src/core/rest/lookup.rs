@@ -7,7 +7,7 @@ use crate::inquiry::Specimen;
 use crate::outcome::{Code, Decided};
 use crate::protocol::Access;
 use ringlog_languages::Form;
-use ringlog_registry::{Schema, Version, context_of, qualify};
+use ringlog_registry::{Schema, SchemaType, Version, context_of, qualify};
 use serde_json::Value;
 
 /// How many characters of two texts a message shows, before and from their first difference.
@@ -110,8 +110,14 @@ impl Call<'_> {
             Err(_) => self.printed(new, false)?,
         };
         let may_be_inlined = |it: &Schema| sent.references.is_empty() || has_same_references(it, sent);
-        Ok(with_text(&printed.text)
-            .or_else(|| newest(&|it| it.likeness == printed.likeness && may_be_inlined(it))))
+        let with_likeness = |likeness| newest(&|it| it.likeness == likeness && may_be_inlined(it));
+        let found = with_text(&printed.text).or_else(|| with_likeness(printed.likeness));
+        if found.is_some() || sent.schema_type == SchemaType::Avro {
+            return Ok(found);
+        }
+        let imported =
+            self.print(Specimen::sent(self.registry, new.subject, &printed), false, &[Form::Imported])?;
+        Ok(imported.as_ref().ok().and_then(|facts| with_likeness(facts.likeness)))
     }
 
     /// The schema with the text that the registry would store, and its likeness.

@@ -61,9 +61,11 @@ impl Parser {
             }
         };
         let reply = process.ask(job).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => "Parsing it takes too long.".to_owned(),
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => {
+                format!("With over {} s, parsing it takes too long.", TIME_MAX.as_secs())
+            }
             _ => format!(
-                "The parser has crashed on it. It may need more than {} MiB of memory.",
+                "It needs more than the parser's {} MiB of memory, or has crashed the parser.",
                 PARSER_BYTES_MAX >> 20
             ),
         })?;

@@ -14,6 +14,7 @@ enum Piece {
 }
 
 pub(super) fn print(schema: &Schema, form: Form) -> String {
+    let form = if form == Form::Imported { Form::Likeness } else { form };
     let is_sorted = matches!(form, Form::Normalized | Form::Likeness);
     let mut printer = Printer { schema, form, is_sorted, text: String::new(), pieces: Vec::new() };
     let mut is_defined = vec![false; schema.types.len()];

@@ -22,6 +22,7 @@ mod unevaluated;
 
 use crate::language::{Finding, Form, Language, Source};
 use crate::tree::Tree;
+use decimal::Decimal;
 use model::Graph;
 
 pub struct JsonSchema {
@@ -50,9 +51,13 @@ impl Language for JsonSchema {
     }
 
     fn print(&self, form: Form) -> String {
+        let sorted = || Tree::parse(&self.stored, false).expect("a printed tree parses").sorted();
         match form {
-            Form::Normalized => {
-                Tree::parse(&self.stored, false).expect("a printed tree parses").sorted().to_string()
+            Form::Normalized => sorted().to_string(),
+            Form::Imported => {
+                let mut tree = sorted();
+                tree.rewrite_numbers(|text| Decimal::new(text).canonical());
+                format!("imported {tree}")
             }
             Form::Stored | Form::Likeness | Form::Resolved | Form::Serialized => self.stored.clone(),
         }

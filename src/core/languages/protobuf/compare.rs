@@ -250,6 +250,15 @@ impl<'a> Comparison<'a> {
                     self.types(pair)
                 }
             }),
+            // Karapace stores a descriptor's entries without their option.
+            [Encoding::Map(read), Encoding::Message(written)]
+            | [Encoding::Message(read), Encoding::Map(written)]
+                if read.full_name == written.full_name
+                    && [read.role, written.role].contains(&Role::WrittenEntry) =>
+            {
+                self.visit([read, written], self.severity);
+                None
+            }
             [Encoding::Group(read), Encoding::Group(written)] => {
                 self.visit([read, written], Warning);
                 None

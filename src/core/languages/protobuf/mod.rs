@@ -50,6 +50,12 @@ impl Language for Protobuf {
     fn print(&self, form: Form) -> String {
         match form {
             Form::Stored | Form::Likeness | Form::Resolved => print::text(&self.file, &self.symbols, false),
+            Form::Imported => {
+                let text = self.print(Form::Stored);
+                let lines = text.lines().map(str::trim);
+                Vec::from_iter(lines.filter(|line| !["", "option map_entry = true;"].contains(line)))
+                    .join("\n")
+            }
             Form::Normalized => print::text(&self.file, &self.symbols, true),
             Form::Serialized => STANDARD.encode(serialize::descriptor(&self.file, &self.symbols)),
         }

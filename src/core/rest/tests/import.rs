@@ -35,6 +35,25 @@ fn a_batch_keeps_ids_and_texts_and_can_be_sent_again() {
 }
 
 #[test]
+fn a_client_finds_the_schema_that_karapace_has_reprinted() {
+    let json = |text: &str| json!({"schemaType": "JSON", "schema": text});
+    let protobuf = |option: &str, more: &str| {
+        let entry = format!("message StockEntry {{ {option} string key = 1; int32 value = 2; }}");
+        let text =
+            format!("syntax = 'proto3'; message M {{ repeated StockEntry stock = 1; {more} {entry} }}");
+        json!({"schemaType": "PROTOBUF", "schema": text})
+    };
+    let versions =
+        [entry("j", 1, 5, json(r#"{"maximum":1000.0,"type":"number"}"#)), entry("p", 1, 6, protobuf("", ""))];
+    let mut cluster = Cluster::default();
+    cluster.ok("POST /import", json!({"versions": versions}));
+    assert_eq!(cluster.register("j", json(r#"{"type":"number","maximum":1e3}"#)), [5, 1]);
+    let option = "option map_entry = true;";
+    assert_eq!(cluster.register("p", protobuf(option, "")), [6, 1]);
+    assert_eq!(cluster.register("p", protobuf(option, "int32 count = 2;")), [7, 2]);
+}
+
+#[test]
 fn a_batch_with_a_conflict_changes_nothing() {
     let mut cluster = Cluster::default();
     cluster.register("s", record("R", &[]));
