@@ -132,20 +132,17 @@ fn schemas_outlast_a_kill_and_reach_the_console_and_the_metrics() {
 }
 
 #[test]
-fn a_start_that_fails_on_the_port_is_no_crash() {
+fn a_start_that_fails_on_the_port_leaves_its_reason_and_a_clean_directory() {
     let scratch = Cluster::start("registry-port").stop();
     #[expect(clippy::disallowed_types, reason = "another program has the port")]
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let launch = Launch::new(&scratch).shards(2).set("admin.listen", "");
     let launch = launch.set("schema.registry.listener", taken.local_addr().unwrap());
     assert!(!launch.spawn().wait().unwrap().success());
-    let starts = scratch.0.join("data/starts");
+    assert!(scratch.0.join("data/clean-shutdown").exists());
     let cluster = Cluster::start_in(scratch, &|launch| launch);
     let found = String::from_utf8(cluster.run("doctor", "").stdout).unwrap();
-    assert!(!found.contains("crash"), "{found}");
-    #[expect(clippy::disallowed_methods, reason = "the test reads what doctor reads")]
-    let starts = std::fs::read_to_string(starts).unwrap();
-    assert!(starts.contains(" clean schema.registry.listener"), "{starts}");
+    assert!(found.contains("because of this: schema.registry.listener"), "{found}");
 }
 
 #[test]

@@ -65,7 +65,7 @@ impl Parser {
                 format!("With over {} s, parsing it takes too long.", TIME_MAX.as_secs())
             }
             _ => format!(
-                "It needs more than the parser's {} MiB of memory, or has crashed the parser.",
+                "The parser has crashed on it, probably because it needs more than {} MiB of memory.",
                 PARSER_BYTES_MAX >> 20
             ),
         })?;
