@@ -96,6 +96,7 @@ struct Size;
 values! {
     Stored;
     Guid: |w, it| w.uuid(&it.0), |r| r.uuid().map(Guid);
+    crate::Context: |w, it| put_text(w, it), |r| get_text(r);
     Name: |w, it| put_text(w, it), |r| get_text(r);
     String as Long: |w, it| put_text(w, it), |r| get_text(r);
     usize as Size: |w, it| w.i64(i64::try_from(*it).unwrap_or(i64::MAX)), |r| usize::try_from(r.i64()?).map_err(|_| DecodeError::Value);

@@ -17,7 +17,7 @@ mod tests;
 
 pub use codec::{decode_edits, encode_edits};
 pub use decide::{Proposal, Refusal, Step};
-pub use names::{Name, SchemaKey, context_of, context_scope, qualify, subjects_of, topic_of};
+pub use names::{Context, Name, SchemaKey, context_of, context_scope, qualify, subjects_of, topic_of};
 pub use schema::{Guid, Reference, Schema, SchemaType};
 pub use source::{REFERENCES_MAX, SCHEMA_BYTES_MAX, Source};
 pub use state::{Edit, Mode, Registry, Version};

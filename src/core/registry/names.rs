@@ -10,10 +10,28 @@ pub type Name = Arc<str>;
 
 const DEFAULT_CONTEXT: &str = ".";
 
+/// The name of a context. The default one is `None`, so that most keys are compared without following a pointer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Context(Option<Name>);
+
+impl From<&str> for Context {
+    fn from(name: &str) -> Self {
+        Context((name != DEFAULT_CONTEXT).then(|| name.into()))
+    }
+}
+
+impl std::ops::Deref for Context {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        self.0.as_deref().unwrap_or(DEFAULT_CONTEXT)
+    }
+}
+
 /// An ID, with the context in which it counts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SchemaKey {
-    pub context: Name,
+    pub context: Context,
     pub id: i32,
 }
 

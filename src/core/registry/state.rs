@@ -1,6 +1,6 @@
 //! The registry's state and its indexes. The maps are persistent, so a clone costs a few counters.
 
-use crate::names::{Name, SchemaKey, context_of, context_scope, qualify};
+use crate::names::{Context, Name, SchemaKey, context_of, context_scope, qualify};
 use crate::schema::{Guid, Schema};
 use ringlog_base::digest::DigestKey;
 use serde::{Deserialize, Serialize};
@@ -323,7 +323,7 @@ impl Registry {
         let known = self.subjects.get_full(subject).map(|(name, sum)| (name.clone(), *sum));
         let (subject, sum) = known.unwrap_or_else(|| (subject.clone(), 0));
         self.memory_bytes += entry_bytes(subject.len());
-        self.holders.insert_cow((self.shared_key(&subject, version.id), subject.clone(), version.number));
+        self.holders.insert_cow((SchemaKey::of(&subject, version.id), subject.clone(), version.number));
         self.versions.insert_cow((subject.clone(), version.number), version);
         let fingerprint = version.fingerprint(&subject);
         self.digest ^= fingerprint;
@@ -340,11 +340,6 @@ impl Registry {
         let sum = self.subjects.get(subject).map(|sum| sum ^ fingerprint);
         let has_versions = self.versions(subject).next().is_some();
         replace(&mut self.subjects, subject, if has_versions { sum } else { None });
-    }
-
-    fn shared_key(&self, subject: &str, id: i32) -> SchemaKey {
-        let key = SchemaKey::of(subject, id);
-        self.ids.get_key(&key).cloned().unwrap_or(key)
     }
 }
 
@@ -381,7 +376,7 @@ fn entry_bytes(text_bytes: usize) -> usize {
 }
 
 fn first_key() -> SchemaKey {
-    SchemaKey { context: Name::default(), id: i32::MIN }
+    SchemaKey { context: Context::default(), id: i32::MIN }
 }
 
 /// Sets or removes a value, and returns the old one.

@@ -6,7 +6,7 @@ use crate::outcome::{Decided, Stop};
 use ringlog_base::SortedMap;
 use ringlog_base::digest::DigestKey;
 use ringlog_languages::{Answer, Finding, Form, Question};
-use ringlog_registry::{Guid, Name, Registry, Schema, SchemaKey, context_of};
+use ringlog_registry::{Context, Guid, Registry, Schema, SchemaKey, context_of};
 use std::sync::Arc;
 
 /// What the parser has said about each inquiry, or why the schema is invalid.
@@ -24,7 +24,7 @@ pub(crate) struct Facts {
 /// A schema to ask about.
 #[derive(Clone)]
 pub(crate) struct Specimen {
-    context: Name,
+    context: Context,
     schema: Arc<Schema>,
     /// Differs whenever the source does.
     identity: String,
