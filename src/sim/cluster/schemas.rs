@@ -1,14 +1,19 @@
 //! Clients of the schema registry, which register on all brokers at once. No ID may get two schemas, no schema that was
-//! answered may be lost, and no broker may deny an ID that another has given.
+//! answered may be lost, and no broker may deny an ID that another has given, to a reader or to a producer.
 
-use super::caller::Caller;
+use super::caller::{Caller, To};
+use super::writer::Producer;
 use super::{Cluster, ClusterLayout, FaultPlan, faults, health, run_scenario};
 use crate::broker::SimNode;
+use crate::workload::topic_name;
 use futures_lite::future::{or, zip};
-use ringlog_base::{SortedMap, join_all};
+use ringlog_admin::partitions::Isolation;
+use ringlog_admin::settings::{self, Resource};
+use ringlog_base::{ErrorCode, SortedMap, join_all};
 use ringlog_registry::Proposal;
 use ringlog_rest::{Access, Effect, Event, Exchange, Method, Request, Rights};
 use ringlog_seeds::Seeds;
+use ringlog_wire::batch::{BatchBuilder, Codec};
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -173,4 +178,61 @@ fn an_id_is_given_once_whatever_fails() {
         })
     });
     runs.assert_mean_above(20.0, "schemas", |count| u64::from(*count));
+}
+
+/// Writes a record with each new ID at once, and one with an ID that nobody has given.
+async fn produce_until_faults_end(cluster: &Rc<Cluster>) {
+    let (mut caller, place, answers) = (Caller::new(cluster), (topic_name(0), 0), Answers::default());
+    let producer = Producer::start(&mut caller, None).await;
+    while !cluster.faults_over.get() {
+        let id = answers.register(cluster, &format!("{}-value", place.0)).await as i32;
+        for (id, expected) in [(id, ErrorCode::None), (id + 500, ErrorCode::InvalidRecord)] {
+            let value = [&[0][..], &id.to_be_bytes(), &[2]].concat();
+            let batch = BatchBuilder::new(Codec::None, -1).record(-1, None, Some(&value)).build();
+            let is_verdict = |code: &i16| [0, ErrorCode::InvalidRecord.code()].contains(code);
+            let send = async |caller: &mut Caller| {
+                Some(producer.send(caller, &place, &batch).await?.0).filter(is_verdict)
+            };
+            assert_eq!(caller.until("a verdict", send).await, expected.code(), "the ID {id}");
+        }
+        cluster.exec.sleep(cluster.exec.micros(0, 300_000)).await;
+    }
+}
+
+#[test]
+fn a_topic_takes_each_given_id_at_once_and_no_other_whatever_fails() {
+    let runs = Seeds::new(2, 100).run(|seed| {
+        let layout = ClusterLayout {
+            brokers: 3,
+            coordinators: 0,
+            factor: 3,
+            min_isr: 2,
+            fault_plan: FaultPlan::Usual,
+        };
+        run_scenario(seed, layout, async |cluster| {
+            cluster.nodes.iter().for_each(SimNode::launch);
+            cluster.create_topic(0, 1).await;
+            let (mut caller, topic) = (Caller::new(&cluster), Resource::Topic(topic_name(0)));
+            let demand = [("value.schema.validation", Some(if seed % 2 == 0 { "id" } else { "payload" }))];
+            caller.run(&To::Any, &settings::alter(&topic, &demand, false)).await;
+            health::wait_until_healthy(&cluster).await;
+            cluster.exec.sleep(Duration::from_secs(1)).await;
+            let faults = async {
+                for _ in 0..6 {
+                    faults::inject(&cluster).await;
+                }
+                faults::stop(&cluster);
+            };
+            zip(faults, produce_until_faults_end(&cluster)).await;
+            let log = caller.read(&(topic_name(0), 0), Isolation::ReadUncommitted).await;
+            let ids = log
+                .records
+                .values()
+                .flat_map(|it| &it.value)
+                .map(|it| i32::from_be_bytes(it[1..5].try_into().unwrap()));
+            assert!(ids.max() < Some(500), "a refused record is in the log");
+            log.records.len()
+        })
+    });
+    runs.assert_mean_above(5.0, "records", |count| *count as u64);
 }

@@ -187,6 +187,27 @@ fn a_group_skips_no_record_after_an_unclean_election() {
 }
 
 #[test]
+fn an_unclean_election_keeps_the_longest_log_that_runs() {
+    Seeds::new(3, 12).run(|seed| {
+        run(seed, ClusterLayout { factor: 3, ..LAYOUT }, 1, async |scene| {
+            let mut brokers = scene.cluster.nodes[..3].to_vec();
+            brokers.rotate_left(seed as usize % 3);
+            let mut logs = Vec::new();
+            for broker in &brokers {
+                logs.push(scene.write(3).await);
+                broker.end(ProcessEnd::Kill).await;
+                scene.sleep(15).await;
+            }
+            brokers[..2].iter().for_each(SimNode::launch);
+            scene.sleep(15).await;
+            let shard = brokers[0].first_shard().expect("it serves");
+            shard.command(Command::ElectLeaders { partitions: None, unclean: true }).await;
+            assert_eq!(scene.write(0).await, logs[1]);
+        });
+    });
+}
+
+#[test]
 fn a_lost_log_takes_no_group_back_if_another_replica_has_its_records() {
     Seeds::new(2, 12).run(|seed| {
         run(seed, ClusterLayout { factor: 3, ..LAYOUT }, 1, async |scene| {
