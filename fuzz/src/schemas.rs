@@ -20,8 +20,15 @@ fn language<L: Language>(schema_type: SchemaType, data: &[u8]) {
     for (references, text, is_new) in [(&[][..], first, false), (&[], second, true), (&[first], second, true)]
     {
         let Some(schema) = parse::<L>(schema_type, &[references, &[text]].concat(), is_new) else { continue };
-        let [stored, ..] = [Form::Stored, Form::Normalized, Form::Likeness, Form::Resolved, Form::Serialized]
-            .map(|form| schema.print(form));
+        let [stored, ..] = [
+            Form::Stored,
+            Form::Normalized,
+            Form::Likeness,
+            Form::Imported,
+            Form::Resolved,
+            Form::Serialized,
+        ]
+        .map(|form| schema.print(form));
         let again = parse::<L>(schema_type, &[references, &[stored.as_bytes()]].concat(), false);
         assert_eq!(again.map(|it| it.print(Form::Stored)), Some(stored));
         schemas.push(schema);
