@@ -135,3 +135,18 @@ fn a_build_without_the_clouds_names_its_flag_and_touches_nothing() {
         assert!(names_flag && !ran.status.success() && !data.exists(), "{ran:?}");
     }
 }
+
+#[cfg(feature = "slow-tests")]
+#[test]
+fn the_registry_lists_nothing_until_a_restore_is_complete() {
+    use crate::registry::{Client, with_registry};
+    let (store, new) = (Store(TestDir::new("tiering-halfway-store")), TestDir::new("tiering-halfway-new"));
+    let old = store.start(TestDir::new("tiering-halfway-old"));
+    old.expect("topic create t --partitions 1 --set remote.storage.enable=true", "");
+    wait_for("the backup", || store.run(&["restore", "--rehearse"]).ok());
+    old.kill();
+    let dir = new.0.join("data").display().to_string();
+    store.run(&["restore", "--take-over", "--brokers", "2", "--data-dir", &dir]).unwrap();
+    let new = Cluster::start_in(new, &|launch| with_registry(launch).set("remote.storage.url", store.url()));
+    assert_eq!(Client::new(&new.broker).call("GET /subjects", &serde_json::Value::Null).0, 503);
+}
