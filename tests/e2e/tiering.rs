@@ -146,7 +146,19 @@ fn the_registry_lists_nothing_until_a_restore_is_complete() {
     wait_for("the backup", || store.run(&["restore", "--rehearse"]).ok());
     old.kill();
     let dir = new.0.join("data").display().to_string();
-    store.run(&["restore", "--take-over", "--brokers", "2", "--data-dir", &dir]).unwrap();
-    let new = Cluster::start_in(new, &|launch| with_registry(launch).set("remote.storage.url", store.url()));
+    #[expect(clippy::disallowed_types, reason = "a plain socket finds a free port")]
+    let peer = std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).unwrap();
+    let settings = [
+        format!("--set=peer.listen={peer}"),
+        format!("--set=coordinator.voters=1@{peer}"),
+        "--set=cluster.id=R8bQ1lFhTSmZ0gqYc2m4Zw".to_owned(),
+    ];
+    let settings = settings.each_ref().map(String::as_str);
+    store
+        .run(&[&["restore", "--take-over", "--brokers", "2", "--data-dir", &dir], &settings[..]].concat())
+        .unwrap();
+    let new = Cluster::start_in(new, &|launch| {
+        settings.into_iter().fold(with_registry(launch), Launch::arg).set("remote.storage.url", store.url())
+    });
     assert_eq!(Client::new(&new.broker).call("GET /subjects", &serde_json::Value::Null).0, 503);
 }
