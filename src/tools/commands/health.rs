@@ -34,11 +34,10 @@ pub(crate) fn staleness(storage: &Storage) -> Option<String> {
 }
 
 impl Session {
-    /// Like `storage`, but waits briefly for an election. If the metadata stays stale, later requests get a short timeout.
-    pub(crate) async fn storage_after_election(
-        &mut self,
-        topic: Option<&str>,
-    ) -> Result<Storage, ClientError> {
+    /// Waits briefly for an election. If the metadata stays stale, later requests get a short timeout. The result has no topic.
+    pub(crate) async fn await_election(&mut self) -> Result<Storage, ClientError> {
+        // No topic has an empty name.
+        let topic = Some("");
         let until = self.world.mono() + ELECTION_TIME;
         let mut storage = self.storage(topic).await?;
         while storage.is_stale && self.is_before(until) {
@@ -51,9 +50,8 @@ impl Session {
         Ok(storage)
     }
 
-    /// For commands that need no topic's storage. No topic has an empty name.
     pub(crate) async fn staleness(&mut self) -> Result<Option<String>, ClientError> {
-        Ok(staleness(&self.storage_after_election(Some("")).await?))
+        Ok(staleness(&self.await_election().await?))
     }
 }
 

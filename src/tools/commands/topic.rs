@@ -119,8 +119,9 @@ pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result
 }
 
 async fn list(session: &mut Session, internal: bool) -> Result<Report, ClientError> {
-    let storage = session.storage_after_election(None).await?;
+    session.await_election().await?;
     let mut topics = session.metadata(None).await?.topics;
+    let storage = session.storage(None).await?;
     let are_in_sync =
         topics.iter().flat_map(|it| &it.partitions).all(|it| it.isr_nodes.len() == it.replica_nodes.len());
     if !are_in_sync && !storage.is_stale {
@@ -172,9 +173,11 @@ fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: b
 }
 
 pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
-    let storage = session.storage_after_election(Some(name)).await?;
-    let mut problems = Vec::from_iter(staleness(&storage));
+    session.await_election().await?;
     let topic = session.topic(name).await?;
+    // In the other order, a topic that is created in between would seem to be neither tiered nor a copy.
+    let storage = session.storage(Some(name)).await?;
+    let mut problems = Vec::from_iter(staleness(&storage));
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
     let (mut starts, mut ends) = (SortedMap::new(), SortedMap::new());
