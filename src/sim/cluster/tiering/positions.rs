@@ -85,6 +85,8 @@ fn a_block_from_a_clock_that_was_ahead_vouches_for_no_later_result() {
             site.exec.sleep(SAVED).await;
             site.cluster.nodes[0].set_clock_error(86_400_000);
             let with_results = work(site, &mut writer).await;
+            // The broker dates this commit a day ahead, so a restore may leave it out.
+            site.ledger(PLACE).commits.clear();
             site.exec.sleep(SAVED).await;
             site.cluster.nodes[0].set_clock_error(0);
             // The next object of this partition would have a right time, and a restore reads only recent ones.
