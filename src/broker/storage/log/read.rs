@@ -144,7 +144,11 @@ impl<'a> ReadPath<'a> {
             return cached(found, false);
         }
         log.journal.read_logs.add(log.key);
-        let (reader, shared) = (SegmentReader::of(segment, log), self.expect_read(from, max_bytes, None));
+        let (reader, shared) = match from < segment.durable.next {
+            true => (SegmentReader::of(segment, log), self.expect_read(from, max_bytes, None)),
+            // The start of a batch that is divided between entries can leave the cache before its end is durable.
+            false => (SegmentReader::of_whole(segment, log), None),
+        };
         if let Some(found) = shared.as_ref().and_then(|shared| reader.read_gathered(range, shared)) {
             let plan = cached(found, true);
             segment.gathered.add(plan.bytes, segment.durable.end);
@@ -199,7 +203,7 @@ impl<'a> ReadPath<'a> {
     fn read_from_memory(&self, segment: &Segment, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
         let ReadRange { from, max_bytes, .. } = range;
         let (layout, windows) = (segment.layout(), &segment.cached_ranges);
-        // The cache may have evicted earlier batches, but never batches that aren't durable.
+        // The cache may have evicted the batches that are durable.
         let least = (from >= segment.durable.next).then_some(segment.durable.end);
         let start = layout.find(|it| it.offset <= from).map(|it| it.position).max(least)?;
         let (stop, mut rope, mut verified) = (segment.end, Rope::at(start), u64::MAX);
