@@ -82,6 +82,14 @@ impl Producer {
         }
     }
 
+    /// Gets a producer ID now, which may take a change of the metadata.
+    pub(super) async fn with_id(mut self) -> Self {
+        self.idempotent = true;
+        let client = self.router.leader(self.place).await.expect("the cluster is healthy");
+        assert!(self.init_producer_id(&client).await, "the cluster is healthy");
+        self
+    }
+
     /// Sends one batch, and returns when it is acknowledged.
     pub(super) async fn send_one(mut self) {
         self.idempotent = true;

@@ -69,9 +69,13 @@ fn run(seeds: Seeds, layout: ClusterLayout, scenario: impl AsyncFn(&Scene)) {
 }
 
 impl Scene {
-    async fn write(&self, place: SimPartition) {
+    fn producer(&self, place: SimPartition) -> Producer {
         self.producer_id.update(|id| id + 1);
-        Producer::new(self.cluster.clone(), self.producer_id.get(), place).send_one().await;
+        Producer::new(self.cluster.clone(), self.producer_id.get(), place)
+    }
+
+    async fn write(&self, place: SimPartition) {
+        self.producer(place).send_one().await;
     }
 
     /// Writes to all partitions at once. Returns the longest time that a write has taken.
@@ -187,11 +191,17 @@ fn a_disk_that_hangs_or_fails_during_a_start_takes_only_its_replicas() {
 #[test]
 fn a_busy_disk_holds_up_only_its_own_partitions() {
     const FLUSH_TIME: Duration = Duration::from_millis(300);
-    run(Seeds::new(1, 6), LAYOUT, async |scene| {
+    run(Seeds::new(2, 40), LAYOUT, async |scene| {
         let (cluster, disk) = (&scene.cluster, scene.node.disks().swap_remove(scene.index));
         begin_move(&cluster.exec, &scene.node, &(topic_name(1), 0), &mount_point(scene.index)).await;
         cluster.create_topic_with(1, 1, 1 << 30).await;
         health::wait_until_healthy(cluster).await;
+        let (mut others, mut rounds) = (Vec::from_iter(0..PARTITIONS), Vec::new());
+        others.retain(|index| scene.on_disk.iter().all(|key| key.partition.0 != *index));
+        for _ in 0..9 {
+            // A change of the metadata is written to every disk, so the IDs are taken while all are fast.
+            rounds.push(join_all(others.iter().map(|index| scene.producer((0, *index)).with_id())).await);
+        }
         disk.slow_down_flushes(FLUSH_TIME);
         let (value, is_over) = (vec![0; 100_000], Cell::new(false));
         let bulk = request(
@@ -210,18 +220,18 @@ fn a_busy_disk_holds_up_only_its_own_partitions() {
         };
         let time_others = async {
             cluster.exec.sleep(2 * FLUSH_TIME).await;
-            let (mut others, mut waits) = (Vec::from_iter(0..PARTITIONS), Vec::new());
-            others.retain(|index| scene.on_disk.iter().all(|key| key.partition.0 != *index));
-            for _ in 0..9 {
+            let mut waits = Vec::new();
+            for producers in rounds {
+                cluster.exec.sleep(FLUSH_TIME / 4).await;
                 let begun = cluster.exec.now();
-                join_all(others.iter().map(|index| scene.write((0, *index)))).await;
+                join_all(producers.into_iter().map(Producer::send_one)).await;
                 waits.push(cluster.exec.now() - begun);
             }
             is_over.set(true);
             waits
         };
         let (waits, _) = zip(time_others, join_all((0..8).map(flood))).await;
-        assert!(waits.iter().filter(|wait| **wait > FLUSH_TIME / 2).count() <= 2, "{waits:?}");
+        assert!(waits.iter().all(|wait| *wait < FLUSH_TIME / 2), "{waits:?}");
         disk.slow_down_flushes(Duration::ZERO);
     });
 }
