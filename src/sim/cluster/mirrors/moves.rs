@@ -89,7 +89,8 @@ pub(in crate::cluster) async fn take_over(pair: &Rc<Pair>, request: AlterMirrorR
     let repeat = async |caller: &mut Caller| {
         let topics = caller.attempt(&To::Any, &mirrors::describe(Some(MIRROR), false)).await?.pop()?.topics;
         if topics.iter().any(|topic| topic.phase.as_str() == "copying") {
-            caller.attempt(&To::Any, &mirrors::alter(request.clone())).await;
+            let findings = caller.attempt(&To::Any, &mirrors::alter(request.clone())).await?.findings;
+            tracing::debug!(error = ?findings.iter().find(|it| it.is_error), "asked to take over");
         }
         topics.iter().all(|topic| topic.phase.as_str() == phase).then_some(())
     };
@@ -223,6 +224,13 @@ pub(super) async fn fail_over(pair: Rc<Pair>) -> usize {
         (here.range(&first()).await.1 > open_at).then_some(())
     })
     .await;
+    // A failover is refused while the first copy of a topic isn't complete.
+    let places = pair.places.borrow().clone();
+    for place in &places {
+        let end = there.range(place).await.1;
+        here.until("the backlog is copied", async |here| (here.range(place).await.1 >= end).then_some(()))
+            .await;
+    }
     pair.lines().iter().for_each(|(from, to)| pair.copy.network.cut(*from, *to));
     // The source goes on electing leaders, and its clients learn their epochs.
     for node in &pair.source.nodes {
