@@ -510,3 +510,23 @@ fn a_log_that_is_opened_again_keeps_its_batches_and_not_those_that_were_dropped(
         machine.cut_power_and_recover().await;
     });
 }
+
+/// A reader is at such an offset when compaction has removed the end of the segment before.
+#[test]
+fn a_read_from_below_the_base_of_a_segment_gets_its_first_batch() {
+    Machine::run(1, async |machine| {
+        machine.start_without_sorting().await;
+        machine.truncate(key(0), Truncation::Restart(10));
+        machine.storage(key(0)).writer().wait_for_truncation(key(0)).await;
+        for _ in 0..3 {
+            machine.append_durably(key(0), 10_000).await;
+        }
+        machine.cut_power_and_recover().await;
+        let (reader, upto) = (machine.storage(key(0)).reader(), machine.look(key(0), |log| log.end));
+        for max_bytes in [1, 5000, 15_000, 1 << 20] {
+            let plan = reader.plan_read(key(0), ReadRange { from: 7, upto, max_bytes, first_whole: true });
+            let batches = split(plan.run().await.unwrap().concat().into());
+            assert_eq!(batches.first().map(|it| it.0.base_offset), Some(10), "{max_bytes} bytes");
+        }
+    });
+}

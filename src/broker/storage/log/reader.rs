@@ -188,7 +188,7 @@ impl SegmentReader {
         {
             (next, end) = (meta.last_offset() + 1, end + meta.bytes as u64);
         }
-        (next > range.from).then(|| {
+        (next > range.from && end > start).then(|| {
             self.cached_ranges.note_verified(start, end);
             shared.note_served((next, end));
             (rope.slices(start, end), next)
@@ -226,7 +226,9 @@ impl SegmentReader {
         let fragments =
             self.source.fragments(position..self.end.min(limit + FRAGMENT_BYTES_MAX as u64)).await;
         let fragments = fragments.map_err(|error| self.failed(error, position))?;
-        let later = fragments.iter().filter(|it| it.begins_batch && it.offset > range.from);
+        // An offset before the segment's base makes even the batch at `position` a later one.
+        let is_later = |it: &&IndexEntry| it.begins_batch && it.offset > range.from && it.position > position;
+        let later = fragments.iter().filter(is_later);
         // If the offset is in a gap, the first later batch is the first to return.
         let later = later.skip(self.has_offset_gaps.into());
         let ends = || later.clone().map(|it| it.position);
@@ -241,7 +243,6 @@ impl SegmentReader {
         if let Some(is_cached) = shared.map(|it| it.journal().cached()) {
             let needs_read_ahead = |it: &&IndexEntry| {
                 it.location.is_some_and(|it| it.len < LARGE_FRAGMENT_BYTES && !is_cached(it.address))
-                    && it.position > position
                     && self.cached_ranges.at(it.position).is_none()
             };
             self.end = later.clone().find(needs_read_ahead).map_or(self.end, |it| self.end.min(it.position));
