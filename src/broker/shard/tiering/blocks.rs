@@ -50,17 +50,18 @@ impl LedLog<'_> {
         while next < offsets.end && (bytes < bytes_max * 7 / 8 || next <= beyond) {
             let wanted = bytes_max.saturating_sub(bytes).min(READ_BYTES);
             let range = ReadRange { from: next, upto: offsets.end, max_bytes: wanted, first_whole: true };
-            let read = self.with(|_| replicas.reader().plan_read(key, range))?.run().await;
+            let plan = self.with(|_| replicas.reader().plan_read(key, range))?;
+            let (gap_end, read) = (plan.gap_end, plan.run().await);
             slice.yield_if_over(node.world()).await;
             self.with(is_unchanged)?.then_some(()).ok_or(Stop::Outdated)?;
             let read = read
                 .inspect_err(|error| replicas.reader().note_damage(key, error))
                 .map_err(|error| Stop::Failed(error.to_string()))?;
-            // A read returns nothing only if compaction has removed all batches below its end.
-            next = Batches::new(read.clone())
-                .headers
-                .last()
-                .map_or(offsets.end, |(meta, _)| meta.last_offset() + 1);
+            next = match Batches::new(read.clone()).headers.last() {
+                Some((meta, _)) => meta.last_offset() + 1,
+                None if gap_end > next => gap_end,
+                None => return Err(Stop::Failed(format!("the log has no batch at offset {next}"))),
+            };
             bytes += read.iter().map(Bytes::len).sum::<usize>();
             buffers.extend(read);
         }
