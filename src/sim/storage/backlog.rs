@@ -511,7 +511,7 @@ fn a_log_that_is_opened_again_keeps_its_batches_and_not_those_that_were_dropped(
     });
 }
 
-/// A reader is at such an offset when compaction has removed the end of the segment before.
+/// Such reads happen when compaction has removed the last batches of the previous segment.
 #[test]
 fn a_read_from_below_the_base_of_a_segment_gets_its_first_batch() {
     Machine::run(1, async |machine| {

@@ -226,7 +226,7 @@ impl SegmentReader {
         let fragments =
             self.source.fragments(position..self.end.min(limit + FRAGMENT_BYTES_MAX as u64)).await;
         let fragments = fragments.map_err(|error| self.failed(error, position))?;
-        // An offset before the segment's base makes even the batch at `position` a later one.
+        // The read must include the batch at `position`, even if `range.from` is below the segment's base offset.
         let is_later = |it: &&IndexEntry| it.begins_batch && it.offset > range.from && it.position > position;
         let later = fragments.iter().filter(is_later);
         // If the offset is in a gap, the first later batch is the first to return.
