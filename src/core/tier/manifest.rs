@@ -2,7 +2,8 @@
 //! epochs follows it in the same object, and only a new replica reads that.
 //!
 //! The state of many producers would outweigh a quiet partition's records. The manifest then refers to an earlier state, and
-//! a new replica replays the blocks since. Manifests of 0.3.0 end with the state's checksum.
+//! a new replica replays the blocks since. Manifests of 0.3.0 end with the state's checksum, and those of 0.4.0
+//! with the defaults.
 
 use crate::codec::{Decoded, checksum, encode, read_list, reader};
 use crate::{Block, Entry, Index};
@@ -52,6 +53,16 @@ pub struct LogCopy {
     pub begun_ms: i64,
     /// The leader's log was compacted below this offset when the copy began.
     pub compacted_below: Offset,
+    /// Releases before 0.5.0 could skip records when they uploaded a compacted log. They drop this mark from a manifest.
+    pub is_trusted: bool,
+}
+
+impl LogCopy {
+    /// Whether a leader that has compacted its log below `first_dirty` has to replace this copy, which begins at `start`.
+    #[must_use]
+    pub fn is_stale(&self, start: Offset, first_dirty: Offset) -> bool {
+        !self.is_trusted || first_dirty > self.compacted_below.max(start)
+    }
 }
 
 /// The last complete state of the producers.
@@ -205,7 +216,7 @@ impl Manifest {
             });
             w.u32(self.state_len);
             w.u32(self.state_crc);
-            for copy in [self.copy].into_iter().chain(self.rewrite.as_ref().map(|it| it.copy)) {
+            for copy in self.copies() {
                 [copy.id.cast_signed(), copy.begun_ms, copy.compacted_below]
                     .into_iter()
                     .for_each(|it| w.i64(it));
@@ -217,6 +228,7 @@ impl Manifest {
                 w.i64(it.bytes.cast_signed());
             });
             w.list(&self.defaults, |w, it| w.string(it, true));
+            self.copies().for_each(|it| w.bool(it.is_trusted));
         });
         bytes.into()
     }
@@ -247,11 +259,9 @@ impl Manifest {
             ..Manifest::default()
         };
         if r.remaining() > 0 {
-            for copy in
-                [&mut manifest.copy].into_iter().chain(manifest.rewrite.as_mut().map(|it| &mut it.copy))
-            {
-                *copy =
-                    LogCopy { id: r.i64()?.cast_unsigned(), begun_ms: r.i64()?, compacted_below: r.i64()? };
+            for copy in manifest.copies_mut() {
+                (copy.id, copy.begun_ms, copy.compacted_below) =
+                    (r.i64()?.cast_unsigned(), r.i64()?, r.i64()?);
             }
             manifest.earlier_state = read_list(r, |r| {
                 Ok(EarlierState {
@@ -264,7 +274,20 @@ impl Manifest {
             .pop();
             manifest.defaults = read_list(r, |r| Ok(r.string(true)?.to_string()))?;
         }
+        if r.remaining() > 0 {
+            for copy in manifest.copies_mut() {
+                copy.is_trusted = r.bool()?;
+            }
+        }
         Ok(manifest)
+    }
+
+    fn copies(&self) -> impl Iterator<Item = &LogCopy> {
+        [&self.copy].into_iter().chain(self.rewrite.as_ref().map(|it| &it.copy))
+    }
+
+    fn copies_mut(&mut self) -> impl Iterator<Item = &mut LogCopy> {
+        [&mut self.copy].into_iter().chain(self.rewrite.as_mut().map(|it| &mut it.copy))
     }
 
     pub(crate) fn begins(bytes: &[u8]) -> bool {
@@ -334,6 +357,19 @@ pub(crate) mod tests {
             [(1, true), (2, false)]
         );
         assert_eq!(Manifest::decode(manifest.encode(b"state")), Ok(manifest));
+    }
+
+    #[test]
+    fn a_copy_is_stale_after_a_compaction_or_if_an_earlier_release_has_written_its_manifest() {
+        let copy = LogCopy { id: 7, begun_ms: 8, compacted_below: 9, is_trusted: true };
+        let rewrite = Some(Rewrite { leader_epoch: LeaderEpoch(3), copy, index: Index::default() });
+        let mut manifest = Manifest { copy, rewrite, ..Manifest::default() };
+        let bytes = manifest.encode(b"state");
+        assert_eq!(Manifest::decode(bytes.clone()), Ok(manifest));
+        assert_eq!([(0, 9), (0, 10), (10, 10)].map(|it| copy.is_stale(it.0, it.1)), [false, true, false]);
+        let of_0_4_0 = Manifest::decode(bytes.slice(..bytes.len() - 2)).unwrap();
+        assert_eq!(Vec::from_iter(of_0_4_0.copies()), [&LogCopy { is_trusted: false, ..copy }; 2]);
+        assert!(of_0_4_0.copy.is_stale(0, 0));
     }
 
     #[test]

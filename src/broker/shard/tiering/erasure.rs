@@ -1,5 +1,6 @@
 //! Finds the partitions whose index still leads to deleted records: to values that compaction has removed, or to the front of a
 //! block that the log start offset has passed. Their next upload replaces those blocks, and a sweep then erases the old ones.
+//! A compacted copy that isn't trusted is replaced in the same way.
 
 use super::downloads::Downloads;
 use super::uploads::Uploads;
@@ -37,24 +38,27 @@ async fn review(downloads: &Rc<Downloads>, key: TopicPartition, before: Option<S
     let head = node.view().read().tier().head(key)?;
     let (at, epoch) = (head.manifest?, replicas.leads(key)?);
     let first_dirty = replicas.reader().marks(key).first_dirty;
+    let is_compacted = replicas.with(key, |it| it.replica().log().rules().compacted)?;
     let clean = Some(Seen::Clean(epoch, head.start, first_dirty));
-    if before == clean || (head.start, first_dirty) == (0, 0) {
+    if before == clean || head.start == 0 && !is_compacted {
         return clean;
     }
     let manifest = downloads.wait(&|| downloads.manifest(key, at)).await.ok()?;
     let mut partition = replicas.get_mut(key)?;
-    let is_stale = partition.replica().log().rules().compacted
-        && first_dirty > manifest.copy.compacted_below.max(head.start);
+    let is_stale = is_compacted && manifest.copy.is_stale(head.start, first_dirty);
     let intervals = u32::try_from(head.all.bytes / REWRITTEN_BYTES_PER_INTERVAL).unwrap_or(u32::MAX);
     let pause = conf.upload_interval.saturating_mul(intervals).min(conf.erase_step());
-    let is_due = u128::from(node.world().wall_ms().abs_diff(manifest.copy.begun_ms)) >= pause.as_millis();
+    let age_ms = node.world().wall_ms().abs_diff(manifest.copy.begun_ms);
+    let is_due = !manifest.copy.is_trusted || u128::from(age_ms) >= pause.as_millis();
     let trimmed = manifest
         .index
         .entries()
         .first()
         .filter(|it| it.start < head.start && !it.is_missing())
         .map(|it| Seen::Trimmed(it.location));
-    partition.tier_mut().is_copy_stale |= is_stale && is_due && manifest.rewrite.is_none();
-    partition.tier_mut().cuts_first_block = trimmed.is_some() && trimmed == before;
+    let state = partition.tier_mut();
+    // The manifest may have a rewrite that another leader has left unfinished.
+    state.is_copy_stale |= is_stale && is_due && !state.is_rewriting;
+    state.cuts_first_block = trimmed.is_some() && trimmed == before;
     trimmed.or(clean.filter(|_| !is_stale))
 }

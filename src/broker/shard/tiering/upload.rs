@@ -137,8 +137,8 @@ impl<'a> Uploader<'a> {
         let LedLog { downloads, key, .. } = self.log;
         let (node, log) = (downloads.node(), self.log.with(leader_log)?);
         let compacted_below = downloads.replicas().reader().marks(key).first_dirty;
-        let new_copy =
-            LogCopy { id: node.world().random(), begun_ms: node.world().wall_ms(), compacted_below };
+        let (id, begun_ms) = (node.world().random(), node.world().wall_ms());
+        let new_copy = LogCopy { id, begun_ms, compacted_below, is_trusted: true };
         // A first block that can't be read stays.
         if let Some(at) = self.upload.begin_blocks(&log, downloads.budget().block_bytes, new_copy)
             && let Ok(whole) = downloads.wait(&|| downloads.block(key, at)).await

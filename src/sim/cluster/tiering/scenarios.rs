@@ -263,6 +263,40 @@ fn a_compacted_log_is_rewritten_in_several_rounds() {
     });
 }
 
+async fn manifest(site: &Site) -> Option<Manifest> {
+    let at = site.leader(PLACE)?.1.head?.manifest?;
+    read_blob(&site.bucket.direct(), at, Manifest::decode).await.ok()
+}
+
+/// Otherwise the store would keep the replaced values until the next write.
+#[test]
+fn the_next_leader_of_a_quiet_log_repeats_an_unfinished_rewrite() {
+    let settings = [COMPACTED, &[("min.compaction.lag.ms", "3600000")]].concat();
+    Seeds::new(2, 20).run(|seed| {
+        run(seed, PAIR, &settings, async |site, mut writer| {
+            // The rewrite takes several rounds, and saves too little to be due for its size.
+            writer.producer.padding = 100_000;
+            writer.write_some(&[PLACE], 8).await;
+            site.until_saved(PLACE).await;
+            let until = async |what: &str, holds: &dyn Fn(&Manifest) -> bool| {
+                let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
+                while !manifest(site).await.is_some_and(|it| holds(&it)) {
+                    assert!(site.exec.now() < deadline, "it never happens that {what}");
+                    site.exec.sleep(Duration::from_millis(5)).await;
+                }
+            };
+            let interrupt = async {
+                until("a rewrite begins", &|it| it.rewrite.is_some()).await;
+                let node = leader(site);
+                node.end_now(ProcessEnd::Kill);
+                node.launch();
+            };
+            zip(interrupt, site.alter(topic(PLACE), &[("min.compaction.lag.ms", "0")])).await;
+            until("a rewrite ends", &|it| it.rewrite.is_none() && it.copy.compacted_below > 0).await;
+        });
+    });
+}
+
 #[test]
 fn a_compacted_log_is_uploaded_again_if_the_store_loses_its_index() {
     Seeds::new(2, 20).run(|seed| {
