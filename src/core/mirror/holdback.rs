@@ -26,7 +26,7 @@ pub fn is_reversing(cluster: &ClusterState, topics: &[TopicId], reports: &Report
 }
 
 /// Reports that groups may skip work after a failover, because a backlog isn't copied. Their results may be in any topic
-/// of the mirror.
+/// of the mirror. A partition without a report counts as empty.
 pub fn find_unfinished_backlog(
     cluster: &ClusterState,
     mirror: &str,
@@ -37,7 +37,7 @@ pub fn find_unfinished_backlog(
     let topics = Vec::from_iter(following.map(|(topic, _)| topic.id));
     let copies_groups = cluster.mirror(mirror).is_some_and(|it| !it.rules.groups.is_empty());
     let lacking = promotion::partitions(cluster, &topics).find(|(_, key, partition)| {
-        partition.stop.is_none() && reports.get(key).is_some_and(|it| it.log_end < partition.backlog_end)
+        partition.stop.is_none() && reports.get(key).map_or(0, |it| it.log_end) < partition.backlog_end
     });
     if is_reversing(cluster, &topics, reports) {
         let why = "the reversal isn't known to have caught up, so groups may skip work whose results were cut, and new \
@@ -46,7 +46,7 @@ pub fn find_unfinished_backlog(
     } else if let Some((topic, ..)) = lacking.filter(|_| copies_groups) {
         let name = &topic.name;
         let why = format!(
-            "the first copy of topic {name} isn't complete, so groups may skip work whose results it lacks"
+            "the first copy of topic {name} isn't known to be complete, so groups may skip work whose results it lacks"
         );
         findings.left_out(coverage::GROUPS, why);
     }

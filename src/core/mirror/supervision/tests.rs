@@ -41,6 +41,23 @@ fn cluster(phase: Phase) -> (ClusterState, Mirror) {
     (state, mirror)
 }
 
+#[test]
+fn a_failover_needs_a_report_that_the_backlog_is_copied() {
+    let (mut state, mut mirror) = cluster(Phase::Copying);
+    let mut entry = state.mirrored(TOPIC).unwrap().clone();
+    (entry.partitions[0].backlog_end, mirror.rules.groups) = (5, ".*".into());
+    state.apply(&MetadataRecord::Mirror(Box::new(mirror)));
+    state.apply(&MetadataRecord::MirroredTopic { topic: TOPIC, entry });
+    let errors = |log_end: Option<i64>| {
+        let report = |(key, it)| Some((key, PartitionReport { log_end: log_end?, ..it }));
+        let (reports, mut findings) =
+            (reports(0).into_iter().filter_map(report).collect(), Findings::default());
+        crate::holdback::find_unfinished_backlog(&state, "m", &reports, &mut findings);
+        findings.into_list().len()
+    };
+    assert_eq!([None, Some(4), Some(5)].map(errors), [1, 1, 0]);
+}
+
 fn reports(tombstones_after_ms: i64) -> Reports {
     let partition = TopicPartition { topic: TOPIC, partition: PartitionIndex(0) };
     let report = PartitionReport {
