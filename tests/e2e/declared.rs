@@ -121,6 +121,26 @@ fn a_standby_keeps_what_its_mirror_copies_and_loses_its_own_acls() {
 }
 
 #[test]
+fn a_cluster_with_copies_and_own_topics_resets_only_its_own_groups() {
+    let (folder, source, copy) =
+        (TestDir::new("declared-mixed-files"), cluster("declared-mixed-source"), cluster("declared-mixed"));
+    for (cluster, name) in [(&source, "theirs"), (&copy, "ours")] {
+        cluster.expect(&format!("topic create {name} --partitions 1"), "");
+        cluster.expect(&format!("config alter --group {name} --set share.auto.offset.reset=earliest"), "");
+        cluster.expect(&format!("produce {name}"), "job\n");
+        cluster.expect(&format!("consume {name} --share {name} -n 1"), "");
+    }
+    copy.expect(&format!("mirror create m --source {}", source.broker.address), "");
+    let is_set = |group| copy.expect(&format!("config describe --group {group}"), "").contains("earliest");
+    let has_position =
+        || String::from_utf8_lossy(&copy.run("group lag theirs", "").stdout).contains("START OFFSET");
+    wait_for("the group", || (is_set("theirs") && has_position()).then_some(()));
+    let file = save(&folder, "[[topic]]\nname = 'ours'\n");
+    assert_eq!(copy.json(&format!("apply {file} --delete"))["applied"], 1);
+    assert_eq!(["theirs", "ours"].map(is_set), [true, false]);
+}
+
+#[test]
 fn a_user_is_neither_removed_by_its_own_run_nor_told_that_a_hidden_lag_is_0() {
     let cluster = Cluster::start_in(TestDir::new("declared-own"), &|launch| {
         launch

@@ -1,6 +1,7 @@
 //! Asks a cluster for its topics, groups' settings, users, ACLs and quotas.
 
 use crate::contents::topic_name;
+use crate::group;
 use crate::session::Session;
 use crate::topic::TIMEOUT_MS;
 use ringlog_admin::settings::{self, REQUEST_TOPICS_MAX, Resource};
@@ -25,8 +26,16 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
         if wanted.is_none_or(|it| !it.value.contains_key(PAUSED)) {
             settings.remove(PAUSED);
         }
-        !settings.is_empty() && (wanted.is_some() || !copies.is_standby)
+        !settings.is_empty()
     });
+    if !copies.topics.is_empty() {
+        let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
+        for name in unnamed {
+            if copies.is_standby || group::rests_in(session, &name, &copies.topics).await? {
+                groups.remove(&name);
+            }
+        }
+    }
     let mut acls = SortedSet::from_iter(or_none(session.run(acls::list(None)).await, file.acls.is_empty())?);
     if !copies.topics.is_empty() && !acls.is_empty() {
         let copied = session.run(mirrors::copied_acls()).await?;

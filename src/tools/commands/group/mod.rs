@@ -31,7 +31,7 @@ pub use reset::ResetGroup;
 use ringlog_admin::groups::{self, Group, GroupType};
 use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::shares;
-use ringlog_base::{ErrorCode, SortedMap};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_metrics::lag::TotalLag;
 use ringlog_share::call::RecordAction;
@@ -292,6 +292,17 @@ async fn find(session: &mut Session, name: &str) -> Result<Option<Group>, Client
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => Ok(None),
         other => other.map(Some),
     }
+}
+
+/// Whether a group has no members, and has positions only in these topics.
+pub(crate) async fn rests_in(
+    session: &mut Session,
+    name: &str,
+    topics: &SortedSet<String>,
+) -> Result<bool, ClientError> {
+    let Some(info) = find(session, name).await?.filter(|it| it.members.is_empty()) else { return Ok(false) };
+    let offsets = GroupKind::of(&info).offsets(session, name).await?;
+    Ok(!offsets.is_empty() && offsets.keys().all(|(topic, _)| topics.contains(topic)))
 }
 
 /// The kind of a group, and its offsets. A group that doesn't exist has none.
