@@ -98,6 +98,31 @@ fn markers_and_aborted_records_never_wait() {
 }
 
 #[test]
+fn the_lag_of_a_queue_is_marked_if_the_backlog_is_too_large_to_count() {
+    let cluster = Cluster::start("lag-queue-estimate");
+    cluster.expect("topic create t", "");
+    cluster.expect("config alter --group jobs --set share.auto.offset.reset=earliest", "");
+    cluster.expect("produce t", "first\n");
+    cluster.expect("consume t --share jobs -n 1", "");
+    let (mut producer, value) = (Transaction::new(&cluster, "pay"), "x".repeat(1_000_000) + "\n");
+    for _ in 0..3 {
+        producer.write_to("t", "x");
+        cluster.expect("produce t", &value.repeat(35));
+        assert_eq!(producer.end(true), ErrorCode::None);
+    }
+    let series = r#"ringlog_share_lag_estimated{group="jobs",topic="t",partition="0"}"#;
+    let expect = |is_estimate: bool| {
+        wait_for("the mark", || (cluster.json("group lag jobs")["estimated"] == is_estimate).then_some(()));
+        assert_eq!(metric(&page(&cluster, "/metrics"), series), Some(is_estimate.into()));
+        assert_eq!(page(&cluster, "/group/lag/jobs").matches("about ").count(), 2 * usize::from(is_estimate));
+    };
+    expect(true);
+    cluster.expect("topic delete-records t:0 --before 100", "");
+    expect(false);
+    assert_eq!(cluster.json("group lag jobs")["lag"], 11);
+}
+
+#[test]
 fn the_age_is_that_of_the_first_waiting_record_also_after_a_restart() {
     let cluster = Cluster::start("lag-age");
     cluster.expect("topic create t", "");

@@ -297,6 +297,7 @@ OWN_FIELDS = {
         ]},
         {"name": "GivenUp", "type": "int64", "default": "-1", **OWN_TAG, "tag": 10001},
         {"name": "Parked", "type": "int64", "default": "-1", **OWN_TAG, "tag": 10016},
+        {"name": "IsLagEstimate", "type": "bool", **OWN_TAG, "tag": 10017},
     ]}],
 }
 

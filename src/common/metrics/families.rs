@@ -54,6 +54,7 @@ families! {
     Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace; 0 if it keeps up.";
     Gauge SHARE_LAG = "share_lag_records",
         "Records that a share group hasn't finished, and that the log still has.";
+    Gauge SHARE_LAG_ESTIMATED = "share_lag_estimated", "1 if that number of records is an estimate.";
     Gauge SHARE_OLDEST = "share_oldest_seconds",
         "Age of the oldest unfinished record, by its timestamp.";
     Gauge SHARE_RETENTION = "share_retention_used_ratio",

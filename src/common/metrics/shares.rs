@@ -1,5 +1,6 @@
 //! What operators see of a share partition: one partition, as one share group consumes it.
 
+use crate::lag::Lag;
 use std::fmt;
 
 /// Operators are warned when an unfinished record has used up this much of its topic's retention.
@@ -38,8 +39,10 @@ pub struct RecentDeliveries {
 pub struct ShareProgress {
     /// The first unfinished offset that the log still has.
     pub start: i64,
-    /// The unfinished offsets below the high watermark. Markers and holes count until a fetch has passed them.
+    /// The unfinished records below the high watermark.
     pub lag: u64,
+    /// The log hasn't read all batches that it needs to tell records from markers and holes.
+    pub is_lag_estimate: bool,
     pub locks: u64,
     /// Records that wait for their time, as far as they were read.
     pub delayed: u64,
@@ -116,6 +119,12 @@ pub struct ShareStatus {
 }
 
 impl ShareStatus {
+    #[must_use]
+    pub fn lag(&self) -> Lag {
+        let ShareProgress { lag, is_lag_estimate: is_estimate, .. } = self.progress;
+        Lag { records: lag.cast_signed(), is_estimate, age_ms: self.oldest_ms, ..Lag::NONE }
+    }
+
     /// Whether the limit on memory keeps records out. A backlog with few keys reaches a limit too, which is normal.
     #[must_use]
     pub fn lacks_memory(&self) -> bool {

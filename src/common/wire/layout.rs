@@ -61,15 +61,18 @@ macro_rules! values {
 
 /// Implements codecs for structs. `Type as Other` states a second layout of the type, as the codec `Other`.
 ///
-/// In a format with tags, one field may follow a semicolon. That field is a tagged field, which older builds skip.
+/// In a format with tags, fields may follow a semicolon. They are tagged by their position, and older builds skip them.
 #[macro_export]
 macro_rules! structs {
-    ($format:ty; $($type:ty $(as $codec:ty)? { $($field:ident $(: $with:ty)?),* $(; $added:ident)? })*) => {
+    ($format:ty; $($type:ty $(as $codec:ty)? { $($field:ident $(: $with:ty)?),* $(; $($added:ident),+)? })*) => {
         $crate::values! { $format; $($type $(as $codec)?:
             |w, value| {
                 $(<$crate::codec_or!($($with,)? $format)>::put(w, &value.$field);)*
-                $($crate::layout::put_added::<$format, _>(w, &value.$added);)?
-                if $crate::has_empty_tags!($format $(, $added)?) {
+                $($crate::layout::put_added::<$format>(w, &[$((
+                    !$crate::layout::is_default(&value.$added),
+                    &|w| <$format>::put(w, &value.$added),
+                )),+]);)?
+                if $crate::has_empty_tags!($format $($(, $added)+)?) {
                     w.no_tagged_fields();
                 }
             },
@@ -77,9 +80,13 @@ macro_rules! structs {
                 type Struct = $type;
                 let value = Struct {
                     $($field: <$crate::codec_or!($($with,)? $format)>::get(r)?,)*
-                    $($added: $crate::layout::get_added::<$format, _>(r)?,)?
+                    $($($added: Default::default(),)+)?
                 };
-                if $crate::has_empty_tags!($format $(, $added)?) {
+                $(
+                    let mut value = value;
+                    $crate::layout::get_added(r, &mut [$(&mut |r| <$format>::get(r).map(|it| value.$added = it)),+])?;
+                )?
+                if $crate::has_empty_tags!($format $($(, $added)+)?) {
                     r.skip_tagged_fields()?;
                 }
                 Ok(value)
@@ -138,38 +145,37 @@ macro_rules! has_empty_tags {
     ($format:ty) => {
         <$format as $crate::layout::Format>::HAS_TAGS
     };
-    ($format:ty, $added:ident) => {
+    ($format:ty, $($added:ident),+) => {
         false
     };
 }
 
-/// Encodes the tagged fields of a struct: `value` with the tag 0, unless it is the default.
-pub fn put_added<F: Format + Codec<T>, T: Default + PartialEq>(w: &mut Writer, value: &T) {
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+type PutField<'a> = &'a dyn Fn(&mut Writer);
+type GetField<'a> = &'a mut dyn FnMut(&mut Reader) -> Decoded<()>;
+
+/// Encodes the tagged fields of a struct: those that are marked as set, each with its position as its tag.
+pub fn put_added<F: Format>(w: &mut Writer, fields: &[(bool, PutField<'_>)]) {
     const { assert!(F::HAS_TAGS) };
-    if *value == T::default() {
-        return w.no_tagged_fields();
+    w.uvarint(fields.iter().map(|(is_set, _)| u32::from(*is_set)).sum());
+    for (tag, (_, put)) in (0..).zip(fields).filter(|(_, (is_set, _))| *is_set) {
+        let put = |w: &mut Writer| {
+            put(w);
+            Ok(())
+        };
+        w.tagged_field(tag, put).expect("a codec can't fail");
     }
-    w.uvarint(1);
-    let put = |w: &mut Writer| {
-        <F as Codec<T>>::put(w, value);
-        Ok(())
-    };
-    w.tagged_field(0, put).expect("a codec can't fail");
 }
 
 /// Decodes what `put_added` has written.
 ///
 /// # Errors
 /// The first problem that is found in the bytes.
-pub fn get_added<F: Codec<T>, T: Default>(r: &mut Reader) -> Decoded<T> {
-    let mut value = T::default();
-    r.tagged_fields(|tag, r| {
-        if tag == 0 {
-            value = F::get(r)?;
-        }
-        Ok(tag == 0)
-    })?;
-    Ok(value)
+pub fn get_added(r: &mut Reader, fields: &mut [GetField<'_>]) -> Decoded<()> {
+    r.tagged_fields(|tag, r| fields.get_mut(tag as usize).map_or(Ok(false), |get| get(r).map(|()| true)))
 }
 
 /// Skips the next byte if it is `byte`, and returns whether it was.

@@ -82,13 +82,8 @@ impl GroupLag {
     }
 
     pub(crate) fn total(&self) -> TotalLag {
-        let shared = |it: &ShareStatus| Lag {
-            records: it.progress.lag.cast_signed(),
-            age_ms: it.oldest_ms,
-            ..Lag::NONE
-        };
         let known = self.partitions.iter().map(|it| it.lag().ok());
-        known.chain(self.shared.iter().map(shared).map(Some)).chain(self.is_cut.then_some(None)).collect()
+        known.chain(self.shared.iter().map(|it| Some(it.lag()))).chain(self.is_cut.then_some(None)).collect()
     }
 
     pub(crate) fn keeps_up(&self) -> bool {

@@ -6,6 +6,7 @@ use ringlog_base::SortedMap;
 use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
 use ringlog_diagnosis::SMALL_LAG;
+use ringlog_metrics::lag::TotalLag;
 use ringlog_metrics::shares::{ShareProgress, ShareStatus};
 use ringlog_metrics::{MetricsText, families};
 use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
@@ -55,6 +56,7 @@ pub(crate) fn write_metrics(list: &[ShareStatus], text: &mut MetricsText) {
         list.iter().for_each(|it| samples.sample(&labels(it), value(it)));
     };
     write(families::SHARE_LAG, |it| it.progress.lag);
+    write(families::SHARE_LAG_ESTIMATED, |it| it.progress.is_lag_estimate.into());
     write(families::SHARE_OLDEST, |it| it.oldest_ms / 1000);
     write(families::SHARE_PAUSED, |it| it.is_paused.into());
     write(families::SHARE_LOCKS, |it| it.progress.locks);
@@ -78,7 +80,8 @@ pub(crate) fn table(list: &[ShareStatus]) -> Option<String> {
     let mut out =
         format!("{:<width$} partition        start        lag   oldest s      locks  problem\n", "topic");
     for it in list {
-        let ShareStatus { topic, partition, progress: ShareProgress { start, lag, locks, .. }, .. } = it;
+        let ShareStatus { topic, partition, progress: ShareProgress { start, locks, .. }, .. } = it;
+        let lag = TotalLag::from(Some(it.lag())).to_string();
         let (seconds, problem) = (it.oldest_ms / 1000, it.problem().unwrap_or_default());
         let problem = printable(&problem);
         let _ = writeln!(
@@ -96,7 +99,8 @@ pub(crate) fn keeps_up(it: &ShareStatus) -> bool {
 
 pub(crate) fn partition_json(it: &ShareStatus) -> Value {
     json!({
-        "topic": it.topic, "partition": it.partition, "start": it.progress.start, "records": it.progress.lag, "ms": it.oldest_ms,
+        "topic": it.topic, "partition": it.partition, "start": it.progress.start, "records": it.progress.lag,
+        "estimated": it.progress.is_lag_estimate, "ms": it.oldest_ms,
         "locks": it.progress.locks, "delayed": it.progress.delayed, "blocked": it.progress.blocked, "redeliveries": it.counts.redelivered,
         "dead_letters": it.counts.dead_letters, "given_up": it.counts.given_up, "problem": it.problem(), "keeps_up": keeps_up(it),
     })

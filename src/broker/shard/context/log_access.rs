@@ -8,6 +8,7 @@ use ringlog_base::{
 };
 use ringlog_log::producers::ProducerInfo;
 use ringlog_log::rope::Batches;
+use ringlog_metrics::lag::Lag;
 use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
@@ -109,7 +110,7 @@ pub trait ShareLog {
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
     /// The records from an offset on, as the lag of a consumer group counts them. `None` unless this broker leads the log.
-    fn records_from(&self, key: TopicPartition, from: Offset) -> Option<u64>;
+    fn lag_from(&self, key: TopicPartition, from: Offset) -> Option<Lag>;
 
     /// If a read from an offset would wait for the object store, returns that wait.
     fn download(self: Rc<Self>, key: TopicPartition, from: Offset) -> Option<BoxedLocal<()>>;

@@ -4,6 +4,7 @@ use super::lags::Lags;
 use super::reader::{Found, ReadError, Reader, Wanted};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, TopicPartition};
+use ringlog_metrics::lag::Lag;
 use ringlog_shard_context::log_access::{LogUsage, ShareLog, ShareRead};
 use ringlog_shard_replicas::Replicas;
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
@@ -56,8 +57,8 @@ impl ShareLog for ShareLogs {
         ))
     }
 
-    fn records_from(&self, key: TopicPartition, from: Offset) -> Option<u64> {
-        Some(self.lags.position(key, from)?.lag?.records.unsigned_abs())
+    fn lag_from(&self, key: TopicPartition, from: Offset) -> Option<Lag> {
+        self.lags.position(key, from)?.lag
     }
 
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs> {

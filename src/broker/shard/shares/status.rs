@@ -159,6 +159,7 @@ impl Observer {
             dead_letters: counts.dead_letters.cast_signed(),
             given_up: counts.given_up.cast_signed(),
             parked: progress.parked.cast_signed(),
+            is_lag_estimate: progress.is_lag_estimate,
             problem: status.problem().unwrap_or_default().into(),
             records: hosted
                 .look(|it| it.list(self.site.node.now().mono_ms, refresh.listed.into()))
@@ -213,11 +214,12 @@ impl Observer {
         let (mut progress, counts, visible_end, is_paused) =
             hosted.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
         let unread = hosted.look(|it| it.unread())?;
-        if !unread.is_empty()
-            && let Some(records) = self.site.log.records_from(self.site.key, unread.start)
-        {
+        if !unread.is_empty() {
             // Markers, aborted records and the gaps of compaction are no work.
-            progress.lag -= (unread.end - unread.start).unsigned_abs().saturating_sub(records);
+            let (offsets, lag) =
+                (unread.end - unread.start, self.site.log.lag_from(self.site.key, unread.start));
+            progress.lag -= lag.map_or(0, |it| (offsets - it.records).max(0).unsigned_abs());
+            progress.is_lag_estimate = lag.is_none_or(|it| it.is_estimate);
         }
         let limits = hosted.look(|it| (it.settings().lock_ms, it.settings().deliveries_max))?;
         let end = self.site.log.watch(self.site.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);

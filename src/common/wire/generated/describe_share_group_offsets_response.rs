@@ -202,6 +202,7 @@ pub struct ShareDetails {
     pub records: Vec<ListedRecord>,
     pub given_up: i64,
     pub parked: i64,
+    pub is_lag_estimate: bool,
 }
 
 impl Default for ShareDetails {
@@ -217,6 +218,7 @@ impl Default for ShareDetails {
             records: Vec::new(),
             given_up: -1,
             parked: -1,
+            is_lag_estimate: false,
         }
     }
 }
@@ -238,6 +240,7 @@ impl Decode for ShareDetails {
                 10000 => out.records = array(r, flexible, |r| Ok(ListedRecord::decode(r, version)?))?,
                 10001 => out.given_up = r.i64()?,
                 10016 => out.parked = r.i64()?,
+                10017 => out.is_lag_estimate = r.bool()?,
                 _ => return Ok(false),
             }
             Ok(true)
@@ -260,7 +263,8 @@ impl Encode for ShareDetails {
         w.uvarint(
             u32::from(!self.records.is_empty())
                 + u32::from(self.given_up != -1)
-                + u32::from(self.parked != -1),
+                + u32::from(self.parked != -1)
+                + u32::from(self.is_lag_estimate),
         );
         if !self.records.is_empty() {
             w.tagged_field(10000, |w| {
@@ -277,6 +281,12 @@ impl Encode for ShareDetails {
         if self.parked != -1 {
             w.tagged_field(10016, |w| {
                 w.i64(self.parked);
+                Ok(())
+            })?;
+        }
+        if self.is_lag_estimate {
+            w.tagged_field(10017, |w| {
+                w.bool(self.is_lag_estimate);
                 Ok(())
             })?;
         }

@@ -331,7 +331,7 @@ structs! {
         standing_ms, expired_ago_ms, invalid_headers, letter_problem, scan_problem; recent
     }
     RecentDeliveries { accepted, redelivered, timed_out, dead_letters, given_up, lock_ms, deliveries_max }
-    ShareProgress { start, lag, locks, delayed, blocked, dead, is_full; parked }
+    ShareProgress { start, lag, locks, delayed, blocked, dead, is_full; parked, is_lag_estimate }
     ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired }
     LogPosition { start, stable, end, waited_ms, write_rate; lag }
     Lag { records, ready, is_estimate, age_ms, is_age_known, is_counting }

@@ -292,6 +292,16 @@ fn an_added_field_is_a_tagged_field() {
 }
 
 #[test]
+fn each_of_several_added_fields_may_be_absent() {
+    for (parked, is_lag_estimate) in [(0, true), (3, false), (3, true)] {
+        let progress =
+            ringlog_metrics::shares::ShareProgress { parked, is_lag_estimate, ..Default::default() };
+        let answer = Answer::Shares(vec![ShareStatus { progress, ..ShareStatus::default() }]);
+        assert_eq!(answer.encode().decode(), answer);
+    }
+}
+
+#[test]
 fn the_encoding_of_a_lag_stays_as_it_is() {
     let lag = Lag { records: 2, ready: 3, is_estimate: true, age_ms: 4, ..Lag::NONE };
     let answer = Answer::Positions(vec![(0, LogPosition { lag: Some(lag), ..LogPosition::default() })]);

@@ -50,6 +50,7 @@ impl SharePartition {
         ShareProgress {
             start: self.start(),
             lag: self.unfinished.total() + count(&self.unread()),
+            is_lag_estimate: false,
             locks: in_phase(Phase::Acquired),
             delayed: in_phase(Phase::Delayed),
             blocked: in_phase(Phase::Blocked),

@@ -123,7 +123,7 @@ const counted = (id, title, style = "number minor") => ({
 });
 
 const SHARE_LAG = [
-  ...LAG.slice(0, 2), counted("start", "Start"), counted("records", "Unfinished", "number"),
+  ...LAG.slice(0, 2), counted("start", "Start"), { ...counted("records", "Unfinished", "number"), text: waitingRecords },
   { id: "time", title: "Oldest", value: (row) => row.ms, text: (row) => duration(row.ms), class: "number", tone: lagTone },
   counted("locks", "Locks"), counted("delayed", "Delayed"), counted("blocked", "Blocked"),
   counted("redeliveries", "Redeliveries"), counted("given_up", "Given up"),

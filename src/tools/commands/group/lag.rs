@@ -55,7 +55,13 @@ pub(super) fn of_share(position: &shares::Position) -> Standing {
     let age_ms = known(position.details.oldest_age_ms).map(i64::unsigned_abs);
     Standing::Share(known(position.start_offset).and(known(position.lag)).map(|records| match records {
         0 => Lag::NONE,
-        _ => Lag { records, age_ms: age_ms.unwrap_or(0), is_age_known: age_ms.is_some(), ..Lag::NONE },
+        _ => Lag {
+            records,
+            is_estimate: position.details.is_lag_estimate,
+            age_ms: age_ms.unwrap_or(0),
+            is_age_known: age_ms.is_some(),
+            ..Lag::NONE
+        },
     }))
 }
 
