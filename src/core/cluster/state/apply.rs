@@ -44,7 +44,10 @@ impl ClusterState {
             MetadataRecord::DeclaredUsers { id, users } => {
                 drop(self.declared_users.insert(*id, users.clone()))
             }
-            MetadataRecord::DirStamps { id, stamps } => drop(self.dir_stamps.insert(*id, stamps.clone())),
+            MetadataRecord::DirStamps { id, stamps } => {
+                self.dir_stamps.insert(*id, stamps.clone());
+                self.stamp_records.0 += 1;
+            }
             MetadataRecord::Losses { partition, losses } => {
                 drop(self.losses.insert(*partition, losses.clone()))
             }

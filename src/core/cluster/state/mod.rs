@@ -68,6 +68,17 @@ pub struct ClusterState {
     pub(super) next_producer_id: i64,
     pub(super) voters: Vec<VoterEntry>,
     pub(super) applied: u64,
+    stamp_records: StampRecords,
+}
+
+/// How many of the records since this copy was decoded have only raised stamps. Equal states may differ in that.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+struct StampRecords(u64);
+
+impl PartialEq for StampRecords {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl ClusterState {
@@ -305,6 +316,13 @@ impl ClusterState {
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied
+    }
+
+    /// Like `applied`, but the stamps of disks don't raise it. They change every few seconds under load, and a restore has
+    /// no use for them. Only values of one process can be compared.
+    #[must_use]
+    pub fn restorable_changes(&self) -> u64 {
+        self.applied - self.stamp_records.0
     }
 
     /// What a request counts towards its memory limit if it names each topic and each partition once.

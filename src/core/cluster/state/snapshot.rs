@@ -132,7 +132,7 @@ impl ClusterState {
             state.apply(&MetadataRecord::decode(&mut reader)?);
         }
         reader.finish()?;
-        state.applied = applied;
+        (state.applied, state.stamp_records.0) = (applied, 0);
         Ok(state)
     }
 }

@@ -132,6 +132,29 @@ fn a_quiet_log_is_uploaded_freed_renewed_and_expired() {
 }
 
 #[test]
+fn steady_writes_cause_no_snapshots_between_the_uploads() {
+    Seeds::new(1, 10).run(|seed| {
+        run_site(
+            &Exec::new(seed),
+            Plan { layout: PAIR, interval_ms: 60_000, is_tight: true },
+            async |site| {
+                site.create_topic(PLACE.0, 1, &[]).await;
+                let (mut writer, mut epochs) = (Writer::start(&site, None).await, Vec::new());
+                for _ in 0..2 {
+                    for _ in 0..30 {
+                        writer.write(PLACE).await;
+                        site.exec.sleep(Duration::from_secs(2)).await;
+                    }
+                    let place = Place::read(&site.bucket.direct()).await.expect("the client has no faults");
+                    epochs.push(*place.snapshots.last().expect("the metadata is saved"));
+                }
+                assert!((1..=4).contains(&(epochs[1] - epochs[0])), "the epochs of a minute: {epochs:?}");
+            },
+        );
+    });
+}
+
+#[test]
 fn a_sweep_leaves_a_spare_snapshot_if_no_further_one_can_be_saved() {
     Seeds::new(1, 4).run(|seed| {
         run(seed, SINGLE, COLD, async |site, _| {

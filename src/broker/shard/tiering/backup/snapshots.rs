@@ -36,7 +36,7 @@ pub(super) struct Snapshots {
     /// The epochs that are too recent to become `epoch_min`, each with the time when it was first seen.
     epochs: VecDeque<(Duration, u64)>,
     epoch_min: u64,
-    /// The time of the last snapshot, and `ClusterState::applied` if nothing has changed since.
+    /// The time of the last snapshot, and `ClusterState::restorable_changes` if nothing has changed since.
     saved: (Duration, u64),
     next_attempt: Duration,
     kept: Kept,
@@ -66,7 +66,8 @@ impl Snapshots {
             node.world().next_period(TICK).await;
             let (now, status) = (node.world().mono(), self.status());
             self.observe_epoch(now, status.epoch);
-            let is_due = node.view().read().applied() != self.saved.1 || now >= self.saved.0 + self.interval;
+            let is_due = node.view().read().restorable_changes() != self.saved.1
+                || now >= self.saved.0 + self.interval;
             // A cluster without tiered topics may have given up its store.
             let has_work = node.conf().remote.url.is_some()
                 || node.view().read().tier().has_topics()
@@ -155,7 +156,7 @@ impl Snapshots {
             return Ok(());
         }
         let (now, view) = (node.world().mono(), node.view());
-        let (sweep, applied) = (Sweep::of(view.read().tier()), view.read().applied());
+        let (sweep, changes) = (Sweep::of(view.read().tier()), view.read().restorable_changes());
         let mut defaults = node.retention_defaults().to_vec();
         let minutes = node.conf().groups.offsets_retention.as_secs() / 60;
         defaults.push((Snapshot::OFFSETS_RETENTION.to_owned(), minutes.to_string()));
@@ -168,7 +169,7 @@ impl Snapshots {
         if !self.set_status(begun, TierStatus { saved_epoch: begun.epoch, ..begun }).await {
             return Ok(());
         }
-        self.saved = (now, applied + 1);
+        self.saved = (now, changes + 1);
         self.sweeps.offer(&node, sweep);
         let old = place
             .snapshots
