@@ -74,9 +74,11 @@ def retention(kafka):
     def write_for(seconds):
         until = time.monotonic() + seconds
         while time.monotonic() < until:
-            producer.produce("brief", value, key=random.randbytes(4))
-            producer.poll(0.002)
-        producer.flush()
+            for _ in range(100):
+                producer.produce("brief", value, key=random.randbytes(4))
+            # Records that queue for a slow Kafka have expired when they arrive, and it deletes them before any fetch.
+            producer.flush()
+            time.sleep(0.2)
 
     with Broker() as copy:
         write_for(8)
