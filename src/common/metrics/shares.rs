@@ -41,7 +41,7 @@ pub struct ShareProgress {
     pub start: i64,
     /// The unfinished records below the high watermark.
     pub lag: u64,
-    /// The log hasn't read all batches that it needs to tell records from markers and holes.
+    /// `lag` is an estimate, because the leader hasn't counted the records of every batch.
     pub is_lag_estimate: bool,
     pub locks: u64,
     /// Records that wait for their time, as far as they were read.

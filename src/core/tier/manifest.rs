@@ -2,8 +2,9 @@
 //! epochs follows it in the same object, and only a new replica reads that.
 //!
 //! The state of many producers would outweigh a quiet partition's records. The manifest then refers to an earlier state, and
-//! a new replica replays the blocks since. Manifests of 0.3.0 end with the state's checksum, and those of 0.4.0
-//! with the defaults.
+//! a new replica replays the blocks since.
+//!
+//! Older manifests are shorter: the last field is `state_crc` in 0.3.0, and `defaults` in 0.4.0.
 
 use crate::codec::{Decoded, checksum, encode, read_list, reader};
 use crate::{Block, Entry, Index};
@@ -53,7 +54,7 @@ pub struct LogCopy {
     pub begun_ms: i64,
     /// The leader's log was compacted below this offset when the copy began.
     pub compacted_below: Offset,
-    /// Releases before 0.5.0 could skip records when they uploaded a compacted log. They drop this mark from a manifest.
+    /// False if a release before 0.5.0 has written the manifest. Those could skip records when uploading a compacted log.
     pub is_trusted: bool,
 }
 

@@ -71,7 +71,7 @@ pub struct ClusterState {
     stamp_records: StampRecords,
 }
 
-/// How many of the records since this copy was decoded have only raised stamps. Equal states may differ in that.
+/// The number of `DirStamps` records applied since this state was decoded. Comparisons of states ignore it.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 struct StampRecords(u64);
 
@@ -318,8 +318,8 @@ impl ClusterState {
         self.applied
     }
 
-    /// Like `applied`, but the stamps of disks don't raise it. They change every few seconds under load, and a restore has
-    /// no use for them. Only values of one process can be compared.
+    /// Like `applied`, but without `DirStamps` records, which arrive every few seconds under load and don't matter to a
+    /// restore. The value differs between processes.
     #[must_use]
     pub fn restorable_changes(&self) -> u64 {
         self.applied - self.stamp_records.0

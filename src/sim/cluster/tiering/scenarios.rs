@@ -268,13 +268,13 @@ async fn manifest(site: &Site) -> Option<Manifest> {
     read_blob(&site.bucket.direct(), at, Manifest::decode).await.ok()
 }
 
-/// Otherwise the store would keep the replaced values until the next write.
+/// If the rewrite weren't repeated, compacted values would stay in the store until the next write.
 #[test]
 fn the_next_leader_of_a_quiet_log_repeats_an_unfinished_rewrite() {
     let settings = [COMPACTED, &[("min.compaction.lag.ms", "3600000")]].concat();
     Seeds::new(2, 20).run(|seed| {
         run(seed, PAIR, &settings, async |site, mut writer| {
-            // The rewrite takes several rounds, and saves too little to be due for its size.
+            // The log needs several upload rounds. Compaction removes too little of it to trigger `needs_rewrite`.
             writer.producer.padding = 100_000;
             writer.write_some(&[PLACE], 8).await;
             site.until_saved(PLACE).await;

@@ -36,7 +36,7 @@ pub(super) struct Snapshots {
     /// The epochs that are too recent to become `epoch_min`, each with the time when it was first seen.
     epochs: VecDeque<(Duration, u64)>,
     epoch_min: u64,
-    /// The time of the last snapshot, and `ClusterState::restorable_changes` if nothing has changed since.
+    /// When the last snapshot was taken, and the value that `ClusterState::restorable_changes` keeps until the next change.
     saved: (Duration, u64),
     next_attempt: Duration,
     kept: Kept,
