@@ -59,16 +59,20 @@ pub(super) fn leader(site: &Site) -> &Rc<SimNode> {
     site.leader(PLACE).expect("the partition has a leader").0
 }
 
-/// Waits until the leader's tier head satisfies `holds`. `Site::until` polls too slowly for short-lived states.
-async fn catch_head(site: &Site, what: &str, holds: fn(&TierHead) -> bool) -> TierHead {
+/// Waits until `look` finds something. `Site::until` polls too slowly for short-lived states.
+async fn catch<T>(site: &Site, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
     let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
     loop {
-        if let Some(head) = site.leader(PLACE).and_then(|(_, it)| it.head).filter(holds) {
-            return head;
+        if let Some(found) = look().await {
+            return found;
         }
         assert!(site.exec.now() < deadline, "it never happens that {what}");
         site.exec.sleep(Duration::from_millis(5)).await;
     }
+}
+
+async fn catch_head(site: &Site, what: &str, holds: fn(&TierHead) -> bool) -> TierHead {
+    catch(site, what, async || site.leader(PLACE).and_then(|(_, it)| it.head).filter(holds)).await
 }
 
 /// Checks the logs at the leader, and then at its follower.
@@ -278,21 +282,17 @@ fn the_next_leader_of_a_quiet_log_repeats_an_unfinished_rewrite() {
             writer.producer.padding = 100_000;
             writer.write_some(&[PLACE], 8).await;
             site.until_saved(PLACE).await;
-            let until = async |what: &str, holds: &dyn Fn(&Manifest) -> bool| {
-                let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
-                while !manifest(site).await.is_some_and(|it| holds(&it)) {
-                    assert!(site.exec.now() < deadline, "it never happens that {what}");
-                    site.exec.sleep(Duration::from_millis(5)).await;
-                }
+            let until = async |what: &str, holds: fn(&Manifest) -> bool| {
+                catch(site, what, async || manifest(site).await.filter(holds)).await
             };
             let interrupt = async {
-                until("a rewrite begins", &|it| it.rewrite.is_some()).await;
+                until("a rewrite begins", |it| it.rewrite.is_some()).await;
                 let node = leader(site);
                 node.end_now(ProcessEnd::Kill);
                 node.launch();
             };
             zip(interrupt, site.alter(topic(PLACE), &[("min.compaction.lag.ms", "0")])).await;
-            until("a rewrite ends", &|it| it.rewrite.is_none() && it.copy.compacted_below > 0).await;
+            until("a rewrite ends", |it| it.rewrite.is_none() && it.copy.compacted_below > 0).await;
         });
     });
 }
