@@ -152,7 +152,7 @@ fn compacted_records_do_not_wait() {
     let eager =
         "--set min.compaction.lag.ms=0 --set max.compaction.lag.ms=1 --set min.cleanable.dirty.ratio=0";
     cluster.expect(&format!("topic alter t {eager} --yes"), "");
-    // This record begins a new segment, so that the first can be compacted.
+    expect_lag(&cluster, 4);
     write(&cluster, &[("z", 0)]);
     expect_lag(&cluster, 5);
     commit(&cluster, 3);

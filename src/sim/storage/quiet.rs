@@ -145,6 +145,29 @@ fn retention_and_compaction_reach_quiet_logs_when_their_time_comes() {
 }
 
 #[test]
+fn the_active_segment_of_a_quiet_log_is_compacted_after_the_longest_lag() {
+    Machine::run(3, async |machine| {
+        machine.start_with_checks(false).await;
+        let (storage, now_ms) = (machine.storage(key(0)), machine.wall_ms());
+        let policy = CompactionPolicy {
+            min_dirty_millionths: 1_000_000,
+            min_lag_ms: 0,
+            max_lag_ms: 20_000,
+            delete_retention_ms: 0,
+        };
+        storage.catalog().configure(key(0), LogConf { compaction: Some(policy), ..CONF });
+        for _ in 0..2 {
+            let batch = BatchBuilder::new(Codec::None, now_ms).record(now_ms, Some(b"k"), Some(b"v"));
+            machine.append_batch(key(0), 0, batch);
+        }
+        machine.wait_until_quiet().await;
+        assert_eq!(storage.reader().marks(key(0)).first_dirty, 0);
+        machine.exec.sleep(Duration::from_secs(14)).await;
+        assert_eq!(storage.reader().marks(key(0)).first_dirty, 2);
+    });
+}
+
+#[test]
 fn a_read_from_the_disk_keeps_a_log_active_until_its_files_are_closed() {
     Machine::run(4, async |machine| {
         machine.start().await;

@@ -82,5 +82,13 @@ pub(crate) fn compaction_due_ms(log: &PartitionLog, now_ms: i64) -> Option<i64> 
             it.created_ms.saturating_add(policy.max_lag_ms),
         ]
     };
-    log.segments.closed().filter(|it| it.next > plan.from).flat_map(lags_end).filter(|ms| *ms >= now_ms).min()
+    let closed = log.segments.closed().filter(|it| it.next > plan.from).flat_map(lags_end);
+    closed.filter(|ms| *ms >= now_ms).chain(roll_due_ms(log)).min()
+}
+
+/// When the active segment has to be closed without an append, so that `max.compaction.lag.ms` holds for a quiet log.
+pub(crate) fn roll_due_ms(log: &PartitionLog) -> Option<i64> {
+    let policy = log.conf.compaction.filter(|it| it.max_lag_ms < i64::MAX && !log.is_truncating())?;
+    let active = log.segments.back().filter(|it| !it.is_empty())?;
+    Some(active.opened_ms.saturating_add(policy.max_lag_ms))
 }

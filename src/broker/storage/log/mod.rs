@@ -51,7 +51,7 @@ mod truncate;
 
 pub(crate) use append::Appender;
 pub(crate) use checkpoint::{CheckpointJob, write_checkpoints};
-pub(crate) use compaction::{compaction_due_ms, plan_compaction};
+pub(crate) use compaction::{compaction_due_ms, plan_compaction, roll_due_ms};
 pub(crate) use compaction_reader::{CompactionReader, CompactionSource};
 pub(crate) use compaction_writer::{CompactedSegment, CompactionWriter, remove_unfinished};
 pub use contents::LogContents;
@@ -270,6 +270,12 @@ impl PartitionLog {
         if !active.is_empty() && next <= self.log_start && !self.is_truncating() {
             self.push_segment(next, now_ms);
         }
+    }
+
+    /// Begins a new segment, because only closed segments are compacted.
+    pub(crate) fn close_overdue_segment(&mut self, now_ms: i64) {
+        let next = self.segments.active().next;
+        self.push_segment(next, now_ms);
     }
 
     /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.

@@ -9,7 +9,7 @@ use crate::files::StorageError;
 use crate::journal::Journal;
 use crate::log::{
     CompactedSegment, CompactionReader, CompactionSource, CompactionWriter, LogState, Work, plan_compaction,
-    remove_unfinished,
+    remove_unfinished, roll_due_ms,
 };
 use crate::state::{Dir, DiskState, DueLogs, Engine, OpenLogs, Repairs, StorageEvent, Ticket};
 use bytes::Bytes;
@@ -129,13 +129,14 @@ impl Compactor {
         long.into_iter().chain(short).max_by_key(|(_, plan, _)| plan.dirty_millionths())
     }
 
-    /// Among the logs that are due for a short run, and for a long one, the log with the largest dirty share.
+    /// Among the logs that are due for a short run, and for a long one, the log with the largest dirty share. Also closes
+    /// the active segments that have waited for `max.compaction.lag.ms`.
     fn dirtiest(&self) -> [Option<DueLog>; 2] {
         let now = self.dir.now();
         let due = self.logs.quiet().due(Queue::Compaction, now.wall_ms);
         due.into_iter().for_each(|key| self.logs.wake(key));
         let mut most = self.logs.quiet().queue(Queue::Dirty).last().map_or(0, |it| it.0 as u32);
-        let (mut found, uncompactable) = ([None; 2], self.logs.uncompactable());
+        let (mut found, mut overdue, uncompactable) = ([None; 2], Vec::new(), self.logs.uncompactable());
         self.logs.for_each_active(&mut |key, log| {
             if log.conf().compaction.is_none()
                 || log.state() != LogState::Online
@@ -145,6 +146,7 @@ impl Compactor {
             {
                 return;
             }
+            overdue.extend(roll_due_ms(log).filter(|ms| *ms < now.wall_ms).map(|_| key));
             let stable = self.dir.with_contents(key, |it| it.last_stable_offset().min(it.high_watermark()));
             let now_ms = log.expiry().compaction_time_ms(&self.dir.conf.clock, now);
             let Some((plan, policy)) = stable.and_then(|stable| plan_compaction(log, stable, now_ms)) else {
@@ -158,6 +160,10 @@ impl Compactor {
                 *best = Some((key, plan, policy));
             }
         });
+        for key in overdue {
+            self.logs.with(key, |log| log.close_overdue_segment(now.wall_ms));
+            self.dir.signals.compaction_due.notify();
+        }
         self.publish(most, uncompactable.len());
         if self.dir.life.is_stopping() { [None; 2] } else { found }
     }
