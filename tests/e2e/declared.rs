@@ -130,14 +130,15 @@ fn a_cluster_with_copies_and_own_topics_resets_only_its_own_groups() {
         cluster.expect(&format!("produce {name}"), "job\n");
         cluster.expect(&format!("consume {name} --share {name} -n 1"), "");
     }
+    source.expect("config alter --group unborn --set share.auto.offset.reset=earliest", "");
     copy.expect(&format!("mirror create m --source {}", source.broker.address), "");
     let is_set = |group| copy.expect(&format!("config describe --group {group}"), "").contains("earliest");
     let has_position =
         || String::from_utf8_lossy(&copy.run("group lag theirs", "").stdout).contains("START OFFSET");
-    wait_for("the group", || (is_set("theirs") && has_position()).then_some(()));
+    wait_for("the group", || (is_set("theirs") && is_set("unborn") && has_position()).then_some(()));
     let file = save(&folder, "[[topic]]\nname = 'ours'\n");
     assert_eq!(copy.json(&format!("apply {file} --delete"))["applied"], 1);
-    assert_eq!(["theirs", "ours"].map(is_set), [true, false]);
+    assert_eq!(["theirs", "unborn", "ours"].map(is_set), [true, true, false]);
 }
 
 #[test]

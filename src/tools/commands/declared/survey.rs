@@ -28,10 +28,11 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
         }
         !settings.is_empty()
     });
+    // Until a group reads one of the cluster's own topics, a mirror may have given it its settings.
     if !copies.topics.is_empty() {
         let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
         for name in unnamed {
-            if copies.is_standby || group::rests_in(session, &name, &copies.topics).await? {
+            if copies.is_standby || !group::has_position_outside(session, &name, &copies.topics).await? {
                 groups.remove(&name);
             }
         }

@@ -294,15 +294,14 @@ async fn find(session: &mut Session, name: &str) -> Result<Option<Group>, Client
     }
 }
 
-/// Whether a group has no members, and has positions only in these topics.
-pub(crate) async fn rests_in(
+/// Whether a group has a position in another topic than these.
+pub(crate) async fn has_position_outside(
     session: &mut Session,
     name: &str,
     topics: &SortedSet<String>,
 ) -> Result<bool, ClientError> {
-    let Some(info) = find(session, name).await?.filter(|it| it.members.is_empty()) else { return Ok(false) };
-    let offsets = GroupKind::of(&info).offsets(session, name).await?;
-    Ok(!offsets.is_empty() && offsets.keys().all(|(topic, _)| topics.contains(topic)))
+    let (_, offsets) = stored_offsets(session, name).await?;
+    Ok(offsets.keys().any(|(topic, _)| !topics.contains(topic)))
 }
 
 /// The kind of a group, and its offsets. A group that doesn't exist has none.
