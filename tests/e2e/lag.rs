@@ -76,10 +76,16 @@ fn markers_and_aborted_records_never_wait() {
     cluster.expect("config alter --group jobs --set share.isolation.level=read_committed", "");
     cluster.expect("config alter --group jobs --set share.auto.offset.reset=earliest", "");
     cluster.expect("consume t --share jobs -n 1", "");
-    wait_for("the queue's lag", || {
-        let shown: Value = serde_json::from_slice(&cluster.run("group lag jobs --json", "").stdout).ok()?;
-        (shown["lag"] == 5).then_some(())
-    });
+    // A queue gets aborted records unless it is told otherwise.
+    for (level, records) in [("read_committed", 5), ("read_uncommitted", 9), ("read_committed", 5)] {
+        cluster.expect(&format!("config alter --group jobs --set share.isolation.level={level}"), "");
+        wait_for("the queue's lag", || {
+            let shown: Value =
+                serde_json::from_slice(&cluster.run("group lag jobs --json", "").stdout).ok()?;
+            (shown["lag"] == records && shown["estimated"] == false).then_some(())
+        });
+        expect_lag(&cluster, 6);
+    }
     cluster.expect("group delete jobs", "");
     // The records of an open transaction wait until it is aborted.
     commit(&cluster, 12);
@@ -113,6 +119,10 @@ fn the_lag_of_a_queue_is_marked_if_the_backlog_is_too_large_to_count() {
     let series = r#"ringlog_share_lag_estimated{group="jobs",topic="t",partition="0"}"#;
     let expect = |is_estimate: bool| {
         wait_for("the mark", || (cluster.json("group lag jobs")["estimated"] == is_estimate).then_some(()));
+        assert_eq!(cluster.json("group describe jobs")["offsets"][0]["estimated"], is_estimate);
+        for command in ["group describe jobs", "group records jobs"] {
+            assert_eq!(cluster.expect(command, "").contains("about "), is_estimate, "{command}");
+        }
         assert_eq!(metric(&page(&cluster, "/metrics"), series), Some(is_estimate.into()));
         assert_eq!(page(&cluster, "/group/lag/jobs").matches("about ").count(), 2 * usize::from(is_estimate));
     };

@@ -109,8 +109,8 @@ pub trait ShareLog {
     /// The offsets, size and retention limits of a log. `None` unless this broker is the partition's active leader.
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
-    /// The records from an offset on, as the lag of a consumer group counts them. `None` unless this broker leads the log.
-    fn lag_from(&self, key: TopicPartition, from: Offset) -> Option<Lag>;
+    /// The records that a reader gets from an offset on. `None` unless this broker leads the log.
+    fn lag_from(&self, key: TopicPartition, from: Offset, read_committed: bool) -> Option<Lag>;
 
     /// If a read from an offset would wait for the object store, returns that wait.
     fn download(self: Rc<Self>, key: TopicPartition, from: Offset) -> Option<BoxedLocal<()>>;

@@ -38,8 +38,15 @@ const TIDY_MS: u64 = 120_000;
 /// A finished count waits this long for the question to be repeated.
 const ANSWER_MS: u64 = 1000;
 
-/// A partition and a committed offset.
-type Question = (TopicPartition, Offset);
+/// The records that a kind of reader gets from a partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Scope {
+    key: TopicPartition,
+    has_aborted: bool,
+}
+
+/// What is counted, and from which offset on.
+type Question = (Scope, Offset);
 
 /// Counts against the bounds that the log had at the question, so that it ends although the log grows.
 #[derive(Clone, Copy)]
@@ -71,7 +78,7 @@ struct Counted {
 
 #[derive(Default)]
 struct State {
-    partitions: SortedMap<TopicPartition, Counted>,
+    partitions: SortedMap<Scope, Counted>,
     jobs: SortedMap<Question, Progress>,
     /// The budget is a token bucket, which is full when nothing is spent.
     spent_bytes: u64,
@@ -104,7 +111,17 @@ impl Lags {
 
     /// A partition's offsets, and the lag of a reader at `committed`. `None` unless this shard leads the partition.
     pub fn position(self: &Rc<Self>, key: TopicPartition, committed: Offset) -> Option<LogPosition> {
-        self.replicas.with(key, |it| knows_end(it).then(|| self.answer(it, committed)))?
+        self.position_of(key, committed, false)
+    }
+
+    /// Like `position`, for a reader that is known to get aborted records or not.
+    pub(super) fn position_of(
+        self: &Rc<Self>,
+        key: TopicPartition,
+        committed: Offset,
+        has_aborted: bool,
+    ) -> Option<LogPosition> {
+        self.replicas.with(key, |it| knows_end(it).then(|| self.answer(it, committed, has_aborted)))?
     }
 
     /// Answers the field `LagFrom` of ListOffsets.
@@ -112,20 +129,22 @@ impl Lags {
         if !knows_end(partition) {
             return Err(ErrorCode::OffsetNotAvailable);
         }
-        let lags = committed.iter().map(|at| ringlog_admin::lag::encode(&self.answer(partition, *at), *at));
+        let lags =
+            committed.iter().map(|at| ringlog_admin::lag::encode(&self.answer(partition, *at, false), *at));
         Ok(Some(PartitionReply::Lag { error: ErrorCode::None, lags: lags.collect() }))
     }
 
-    fn answer(self: &Rc<Self>, partition: &Partition, committed: Offset) -> LogPosition {
+    fn answer(self: &Rc<Self>, partition: &Partition, committed: Offset, has_aborted: bool) -> LogPosition {
         let (log, now_ms) = (partition.replica().log(), self.replicas.node().now().mono_ms);
         let (start, stable, end) = (log.earliest(), log.last_stable_offset(), log.high_watermark());
         if committed.max(start) >= end {
             let write_rate = partition.write_rate(now_ms);
             return LogPosition { start, stable, end, waited_ms: 0, write_rate, lag: Some(Lag::NONE) };
         }
-        let (question, state) = ((partition.key(), committed), &mut *self.state.borrow_mut());
+        let scope = Scope { key: partition.key(), has_aborted };
+        let (question, state) = ((scope, committed), &mut *self.state.borrow_mut());
         state.tidy_if_due(now_ms);
-        let counted = self.counted(state, partition);
+        let counted = self.counted(state, partition, scope);
         let dense_from = self.replicas.dense_from(partition);
         let bounds = Bounds { start, stable, end, dense_from, counted_bytes_max: COUNTED_BYTES_MAX };
         let mut count = counted.census.count(committed, bounds, self.replicas.node().world().wall_ms());
@@ -166,7 +185,7 @@ impl Lags {
     }
 
     /// The census of a partition, without what has changed since it was read.
-    fn counted<'a>(&self, state: &'a mut State, partition: &Partition) -> &'a mut Counted {
+    fn counted<'a>(&self, state: &'a mut State, partition: &Partition, scope: Scope) -> &'a mut Counted {
         let (key, log, logs) = (partition.key(), partition.replica().log(), self.replicas.reader());
         let marks = logs.marks(key);
         let mut version =
@@ -179,7 +198,7 @@ impl Lags {
             version.sparse_bytes = cleaned.map(|(_, it)| it.bytes).sum();
         }
         let new = || Counted { census: Census::default(), version, seen_end: log.log_end() };
-        let counted = state.partitions.entry(partition.key()).or_insert_with(new);
+        let counted = state.partitions.entry(scope).or_insert_with(new);
         if counted.version.epoch != version.epoch {
             *counted = new();
         } else if counted.version != version {
@@ -205,7 +224,7 @@ impl Lags {
         loop {
             slice.yield_if_over(world).await;
             let Some(job) = self.queue.pop() else { return };
-            let (key, next) = (job.question.0, self.count(job));
+            let (key, next) = (job.question.0.key, self.count(job));
             let Some((read, version)) = next.and_then(|(count, version)| Some((count.next_read?, version)))
             else {
                 self.finish(job);
@@ -225,9 +244,10 @@ impl Lags {
     }
 
     /// `None` if this shard no longer leads the partition.
-    fn count(&self, Job { question: (key, committed), bounds }: Job) -> Option<(Count, Version)> {
+    fn count(&self, Job { question: (scope, committed), bounds }: Job) -> Option<(Count, Version)> {
         let (table, state) = (self.replicas.all(), &mut *self.state.borrow_mut());
-        let counted = self.counted(state, table.get(&key).filter(|it| it.replica().is_serving())?);
+        let counted =
+            self.counted(state, table.get(&scope.key).filter(|it| it.replica().is_serving())?, scope);
         Some((
             counted.census.count(committed, bounds, self.replicas.node().world().wall_ms()),
             counted.version,
@@ -245,7 +265,7 @@ impl Lags {
     /// Adds batches to a census. `None` if they can't be read now. The next question tries again.
     async fn read(
         &self,
-        key: TopicPartition,
+        scope @ Scope { key, has_aborted }: Scope,
         Read { offsets, bytes_max }: Read,
         version: Version,
     ) -> Option<()> {
@@ -267,7 +287,8 @@ impl Lags {
         let partition = table.get(&key).filter(|it| it.replica().is_serving())?;
         state.reads_since_tidy += 1;
         state.tidy_if_due(self.replicas.node().now().mono_ms);
-        let census = &mut Some(self.counted(state, partition)).filter(|it| it.version == version)?.census;
+        let census =
+            &mut Some(self.counted(state, partition, scope)).filter(|it| it.version == version)?.census;
         match found {
             Found::Batches(mut pieces) => {
                 let batches: Bytes =
@@ -281,7 +302,9 @@ impl Lags {
                     local.chain(downloaded.iter().map(|it| (it.producer.0, it.first_offset))),
                 );
                 census
-                    .add(&wanted.offsets, &batches, &mut |meta, batch| aborted.has(meta, batch))
+                    .add(&wanted.offsets, &batches, &mut |meta, batch| {
+                        !has_aborted && aborted.has(meta, batch)
+                    })
                     .then_some(())
             }
             Found::Absent(gap) if !gap.is_empty() => {
@@ -295,7 +318,7 @@ impl Lags {
     fn finish(&self, job: Job) {
         let at_ms = self.replicas.node().now().mono_ms;
         let describe =
-            |(count, _)| self.replicas.with(job.question.0, |it| self.describe(it, job.bounds, &count));
+            |(count, _)| self.replicas.with(job.question.0.key, |it| self.describe(it, job.bounds, &count));
         let position = self.count(job).and_then(describe);
         let jobs = &mut self.state.borrow_mut().jobs;
         match position {

@@ -57,8 +57,8 @@ impl ShareLog for ShareLogs {
         ))
     }
 
-    fn lag_from(&self, key: TopicPartition, from: Offset) -> Option<Lag> {
-        self.lags.position(key, from)?.lag
+    fn lag_from(&self, key: TopicPartition, from: Offset, read_committed: bool) -> Option<Lag> {
+        self.lags.position_of(key, from, !read_committed)?.lag
     }
 
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs> {

@@ -213,11 +213,13 @@ impl Observer {
     pub(super) fn status(&self, hosted: &Hosted, problems: Problems) -> Option<ShareStatus> {
         let (mut progress, counts, visible_end, is_paused) =
             hosted.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
-        let unread = hosted.look(|it| it.unread())?;
+        let (unread, read_committed) = hosted.look(|it| (it.unread(), it.settings().read_committed))?;
         if !unread.is_empty() {
-            // Markers, aborted records and the gaps of compaction are no work.
-            let (offsets, lag) =
-                (unread.end - unread.start, self.site.log.lag_from(self.site.key, unread.start));
+            // Markers, the gaps of compaction, and aborted records that the group skips are no work.
+            let (offsets, lag) = (
+                unread.end - unread.start,
+                self.site.log.lag_from(self.site.key, unread.start, read_committed),
+            );
             progress.lag -= lag.map_or(0, |it| (offsets - it.records).max(0).unsigned_abs());
             progress.is_lag_estimate = lag.is_none_or(|it| it.is_estimate);
         }

@@ -1,5 +1,6 @@
 //! `ringlog group delete` and `delete-offsets`.
 
+use super::lag::share_lag;
 use super::{GroupKind, members, share, stored_offsets};
 use crate::advice::{explain, or_problem};
 use crate::confirm::{ConfirmFlags, counted, named};
@@ -9,10 +10,10 @@ use crate::report::Report;
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::groups;
-use ringlog_admin::shares::{Position, known};
+use ringlog_admin::shares::known;
 use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
-use ringlog_metrics::Sum;
+use ringlog_metrics::lag::TotalLag;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteGroups {
@@ -56,10 +57,12 @@ async fn loss(
     }
     let positions = share::positions(session, group, 0).await?;
     let all = || places.iter().filter_map(|place| positions.get(place));
-    let waiting: Sum = all().map(|it: &Position| known(it.lag)).collect();
-    let waiting = waiting
-        .exact()
-        .map_or_else(|| "an unknown number of waiting jobs".to_owned(), |it| counted(it, "waiting job"));
+    let waiting: TotalLag = all().map(share_lag).collect();
+    let waiting = match waiting.records.exact() {
+        Some(jobs) if waiting.is_estimate => format!("about {}", counted(jobs, "waiting job")),
+        Some(jobs) => counted(jobs, "waiting job"),
+        None => "an unknown number of waiting jobs".to_owned(),
+    };
     Ok(match all().filter_map(|it| known(it.details.parked)).sum::<i64>() {
         0 => format!("{offsets}, with {waiting}"),
         parked => format!("{offsets}, with {waiting} and {}", counted(parked, "parked job")),

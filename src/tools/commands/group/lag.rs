@@ -52,8 +52,12 @@ pub(super) fn of_consumers(committed: &SortedMap<Place, i64>, info: Option<&Grou
 }
 
 pub(super) fn of_share(position: &shares::Position) -> Standing {
+    Standing::Share(share_lag(position))
+}
+
+pub(super) fn share_lag(position: &shares::Position) -> Option<Lag> {
     let age_ms = known(position.details.oldest_age_ms).map(i64::unsigned_abs);
-    Standing::Share(known(position.start_offset).and(known(position.lag)).map(|records| match records {
+    known(position.start_offset).and(known(position.lag)).map(|records| match records {
         0 => Lag::NONE,
         _ => Lag {
             records,
@@ -62,7 +66,7 @@ pub(super) fn of_share(position: &shares::Position) -> Standing {
             is_age_known: age_ms.is_some(),
             ..Lag::NONE
         },
-    }))
+    })
 }
 
 /// Adds the other partitions of a consumer group's topics. A share group reads only those for which it has a state.

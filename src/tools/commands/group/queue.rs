@@ -1,5 +1,6 @@
 //! `ringlog group records`, `release`, `remove`, `pause` and `resume`: the daily work with a share group.
 
+use super::lag::share_lag;
 use super::letters::Keys;
 use super::{members, share};
 use crate::advice::explain;
@@ -16,6 +17,7 @@ use ringlog_admin::settings::value_of;
 use ringlog_admin::shares::{self, PAUSED, Position, known};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
+use ringlog_metrics::lag::TotalLag;
 use ringlog_share::call::RecordAction;
 use ringlog_share::replay::Choice;
 use ringlog_share::{MemberKey, RecordState};
@@ -125,7 +127,8 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     let sum = |count: fn(&Position) -> i64| {
         positions.values().map(|it| known(count(it))).collect::<ringlog_metrics::Sum>()
     };
-    let report = keys.noted_in(Report { problems, ..Report::default() }).fact("unfinished", sum(|it| it.lag));
+    let unfinished: TotalLag = positions.values().map(share_lag).collect();
+    let report = keys.noted_in(Report { problems, ..Report::default() }).fact("unfinished", unfinished);
     let report =
         report.fact("held", sum(|it| it.details.locks)).fact("delayed", sum(|it| it.details.delayed));
     let report = report.fact("blocked", sum(|it| it.details.blocked));

@@ -1,6 +1,6 @@
 //! The start offsets of share groups, which take the place of committed offsets.
 
-use super::lag::{GroupLag, Logs, Standings, of_share};
+use super::lag::{GroupLag, Logs, Standings, of_share, share_lag};
 use crate::contents::place_text;
 use crate::offsets::Place;
 use crate::report::{Cell, Table};
@@ -9,6 +9,7 @@ use crate::units::millis_text;
 use ringlog_admin::shares::{self, Position, known};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
+use ringlog_metrics::lag::TotalLag;
 
 /// The partitions for which a group has a state. Each position lists `listed_records` of each state.
 pub(super) async fn positions(
@@ -34,6 +35,7 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<GroupLa
         "redeliveries",
         "dead letters",
         "given up",
+        "estimated",
     ];
     let positions = positions(session, group, 0).await?;
     let mut standings: Standings =
@@ -41,14 +43,14 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<GroupLa
     let logs = Logs::of(session, &mut [&mut standings]).await?;
     let (mut offsets, mut problems) =
         (Table::new("offsets", COLUMNS), Table::new("problems", &["partition", "problem"]));
-    for (place, Position { start_offset, lag, details, .. }) in &positions {
+    for (place, position @ Position { start_offset, lag, details, .. }) in &positions {
         let age = |ms: i64| Cell::Formatted(millis_text(ms.unsigned_abs() / 1000 * 1000), ms.into());
         let mut row = vec![
             place.0.as_str().into(),
             place.1.into(),
             known(*start_offset).into(),
             logs.of_partition(place, standings[place]).map(|it| it.end).into(),
-            known(*lag).into(),
+            share_lag(position).map(|it| TotalLag::from(Some(it))).into(),
             known(details.oldest_age_ms).filter(|_| *lag > 0).map(age).into(),
         ];
         let counts = [
@@ -60,6 +62,7 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<GroupLa
             details.given_up,
         ];
         row.extend(counts.map(|count| known(count).into()));
+        row.push(details.is_lag_estimate.into());
         offsets.rows.push(row);
         if !details.problem.is_empty() {
             problems.row([place_text(place).into(), details.problem.as_str().into()]);
