@@ -109,7 +109,7 @@ pub trait ShareLog {
     /// The offsets, size and retention limits of a log. `None` unless this broker is the partition's active leader.
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
-    /// The records that a reader gets from an offset on. `None` unless this broker leads the log.
+    /// The lag of a reader at this offset. `None` unless this broker leads the log.
     fn lag_from(&self, key: TopicPartition, from: Offset, read_committed: bool) -> Option<Lag>;
 
     /// If a read from an offset would wait for the object store, returns that wait.

@@ -38,7 +38,7 @@ const TIDY_MS: u64 = 120_000;
 /// A finished count waits this long for the question to be repeated.
 const ANSWER_MS: u64 = 1000;
 
-/// The records that a kind of reader gets from a partition.
+/// A partition, and whether its aborted records count.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Scope {
     key: TopicPartition,
@@ -114,7 +114,7 @@ impl Lags {
         self.position_of(key, committed, false)
     }
 
-    /// Like `position`, for a reader that is known to get aborted records or not.
+    /// Like `position`, but counts aborted records if `has_aborted` is set.
     pub(super) fn position_of(
         self: &Rc<Self>,
         key: TopicPartition,

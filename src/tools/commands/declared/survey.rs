@@ -28,7 +28,7 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
         }
         !settings.is_empty()
     });
-    // Until a group reads one of the cluster's own topics, a mirror may have given it its settings.
+    // A group's settings may come from a mirror, unless the group reads one of the cluster's own topics.
     if !copies.topics.is_empty() {
         let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
         for name in unnamed {
