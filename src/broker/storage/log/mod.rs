@@ -266,14 +266,13 @@ impl PartitionLog {
     /// Begins a new segment if all records of the active segment are deleted, because only a closed segment is removed for that.
     pub(crate) fn close_deleted_segment(&mut self, now_ms: i64) {
         let active = self.segments.active();
-        let next = active.next;
-        if !active.is_empty() && next <= self.log_start && !self.is_truncating() {
-            self.push_segment(next, now_ms);
+        if !active.is_empty() && active.next <= self.log_start && !self.is_truncating() {
+            self.close_active_segment(now_ms);
         }
     }
 
-    /// Begins a new segment, because only closed segments are compacted.
-    pub(crate) fn close_overdue_segment(&mut self, now_ms: i64) {
+    /// Begins a new segment without an append.
+    pub(crate) fn close_active_segment(&mut self, now_ms: i64) {
         let next = self.segments.active().next;
         self.push_segment(next, now_ms);
     }
@@ -281,8 +280,7 @@ impl PartitionLog {
     /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
     pub(crate) fn close_damaged_segment(&mut self, now_ms: i64) {
         if !self.is_truncating() && self.segments.active().damaged_at.is_some() {
-            let next = self.segments.active().next;
-            self.push_segment(next, now_ms);
+            self.close_active_segment(now_ms);
         }
     }
 

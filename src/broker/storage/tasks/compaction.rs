@@ -161,7 +161,7 @@ impl Compactor {
             }
         });
         for key in overdue {
-            self.logs.with(key, |log| log.close_overdue_segment(now.wall_ms));
+            self.logs.with(key, |log| log.close_active_segment(now.wall_ms));
             self.dir.signals.compaction_due.notify();
         }
         self.publish(most, uncompactable.len());
