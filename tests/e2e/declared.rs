@@ -142,6 +142,24 @@ fn a_cluster_with_copies_and_own_topics_resets_only_its_own_groups() {
 }
 
 #[test]
+fn an_export_beside_a_mirror_has_the_groups_that_have_not_begun() {
+    let (folder, source, copy) =
+        (TestDir::new("declared-early-files"), cluster("declared-early-source"), cluster("declared-early"));
+    source.expect("topic create theirs --partitions 1", "");
+    copy.expect("config alter --group early --set share.auto.offset.reset=earliest", "");
+    copy.expect(&format!("mirror create m --source {}", source.broker.address), "");
+    wait_for("the copy", || copy.expect("topic list", "").contains("theirs").then_some(()));
+    assert!(copy.expect("export", "").contains("earliest"), "with only copies");
+    copy.expect("topic create ours --partitions 1", "");
+    let exported = copy.expect("export", "");
+    assert!(!exported.contains("theirs"), "{exported}");
+    copy.expect("produce ours", "job\n");
+    copy.expect("consume ours --share early -n 1", "");
+    assert_eq!(copy.json(&format!("apply {} --delete", save(&folder, &exported)))["applied"], 0);
+    assert!(copy.expect("config describe --group early", "").contains("earliest"));
+}
+
+#[test]
 fn a_user_is_neither_removed_by_its_own_run_nor_told_that_a_hidden_lag_is_0() {
     let cluster = Cluster::start_in(TestDir::new("declared-own"), &|launch| {
         launch

@@ -179,6 +179,20 @@ fn a_plan_tries_out_levels_and_references_before_they_exist() {
     }
 }
 
+#[test]
+fn an_export_has_the_subjects_of_copied_topics() {
+    let (source, copy) = (Registry::start("schema-export-source"), Registry::start("schema-export-copy"));
+    source.cluster.expect("topic create orders --partitions 1", "");
+    source.expect(&format!("schema register orders-value {}", source.save("order.avsc", ORDER)));
+    copy.cluster.expect(&format!("mirror create m --source {}", source.cluster.broker.address), "");
+    wait_for("the copy", || copy.cluster.expect("topic list", "").contains("orders").then_some(()));
+    let exported =
+        wait_for("the subject", || Some(copy.expect("export")).filter(|it| it.contains("orders-value")));
+    for text in [exported.as_str(), "subject = []"] {
+        assert_eq!(copy.json(&format!("apply {} --delete", copy.save("cluster.toml", text)))["applied"], 0);
+    }
+}
+
 #[cfg(feature = "schemas")]
 #[test]
 fn what_consume_prints_is_produced_as_the_same_bytes() {

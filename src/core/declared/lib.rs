@@ -43,7 +43,7 @@ pub struct Resources {
     pub copies: Copies,
 }
 
-/// What a cluster's mirrors keep up to date, so that a file neither has nor deletes it.
+/// What a cluster's mirrors keep up to date, so that a file doesn't delete it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
     pub topics: SortedSet<String>,
@@ -52,8 +52,7 @@ pub struct Copies {
 }
 
 impl Copies {
-    #[must_use]
-    pub fn has_subject(&self, subject: &str) -> bool {
+    fn has_subject(&self, subject: &str) -> bool {
         self.is_standby || self.topics.contains(topic_of(subject))
     }
 }

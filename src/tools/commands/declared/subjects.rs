@@ -27,15 +27,12 @@ fn level_in(config: Option<&Object>) -> Option<String> {
 }
 
 /// The latest version and the own level of each subject.
-pub(super) fn survey(
-    client: &mut RegistryClient,
-    copies: &Copies,
-) -> Result<SortedMap<String, Subject>, String> {
+pub(super) fn survey(client: &mut RegistryClient) -> Result<SortedMap<String, Subject>, String> {
     let versions = contents::versions(client)?;
     let live = SortedMap::from_iter(
         versions.values().filter(|it| !it.is_deleted()).map(|it| (it.subject.clone(), it)),
     );
-    let names = Vec::from_iter(live.keys().filter(|it| !copies.has_subject(it)).cloned());
+    let names = Vec::from_iter(live.keys().cloned());
     let configs = contents::own(client, "config", &names)?;
     let has_more = |name: &&String| {
         let has_settings = configs.get(*name).is_some_and(|it| it.keys().any(|key| key != LEVEL));

@@ -13,7 +13,23 @@ use ringlog_declared::{Copies, Declaration, Resources, Settings, Topic};
 
 const TIERING: &str = "remote.storage.enable";
 
-/// What the cluster has. Internal topics and all that mirrors copy are left out, unless `file` names them.
+/// The part of `survey` that a file may change or delete. A mirror may have written the settings of any group that doesn't
+/// read one of the cluster's own topics, so these are left out unless `file` names the group.
+pub(super) async fn managed(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
+    let mut resources = survey(session, file).await?;
+    let Resources { groups, copies, .. } = &mut resources;
+    if !copies.topics.is_empty() {
+        let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
+        for name in unnamed {
+            if copies.is_standby || !group::has_position_outside(session, &name, &copies.topics).await? {
+                groups.remove(&name);
+            }
+        }
+    }
+    Ok(resources)
+}
+
+/// What the cluster has. Internal topics, and the topics and ACLs that mirrors copy, are left out unless `file` names them.
 pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
     let (topics, copies) = topics(session, file).await?;
     let listed = or_none(session.run(settings::list_groups()).await, true)?;
@@ -28,15 +44,6 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
         }
         !settings.is_empty()
     });
-    // A group's settings may come from a mirror, unless the group reads one of the cluster's own topics.
-    if !copies.topics.is_empty() {
-        let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
-        for name in unnamed {
-            if copies.is_standby || !group::has_position_outside(session, &name, &copies.topics).await? {
-                groups.remove(&name);
-            }
-        }
-    }
     let mut acls = SortedSet::from_iter(or_none(session.run(acls::list(None)).await, file.acls.is_empty())?);
     if !copies.topics.is_empty() && !acls.is_empty() {
         let copied = session.run(mirrors::copied_acls()).await?;
