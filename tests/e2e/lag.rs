@@ -133,6 +133,28 @@ fn the_lag_of_a_queue_is_marked_if_the_backlog_is_too_large_to_count() {
 }
 
 #[test]
+fn delayed_jobs_that_compaction_has_removed_do_not_wait() {
+    let cluster = Cluster::start("lag-queue-compacted");
+    cluster.expect("topic create t --set cleanup.policy=compact --set min.compaction.lag.ms=1h", "");
+    let settings = "--set share.auto.offset.reset=earliest --set share.delay=header";
+    cluster.expect(&format!("config alter --group jobs {settings}"), "");
+    let later = format!("produce t --separator = -H deliver-at={}", now_ms() + HOUR_MS);
+    cluster.expect(&later, &"k=later\n".repeat(20));
+    cluster.expect("produce t --separator =", "other=now\n");
+    cluster.expect("consume t --share jobs -n 1", "");
+    let expect = |records: i32, is_estimate: bool| {
+        wait_for("the queue's lag", || {
+            let shown = cluster.json("group lag jobs");
+            (shown["lag"] == records && shown["estimated"] == is_estimate).then_some(())
+        });
+    };
+    expect(20, false);
+    cluster.expect("topic alter t --set min.compaction.lag.ms=0 --set max.compaction.lag.ms=1 --yes", "");
+    // The finished record lies among the delayed ones.
+    expect(2, true);
+}
+
+#[test]
 fn the_age_is_that_of_the_first_waiting_record_also_after_a_restart() {
     let cluster = Cluster::start("lag-age");
     cluster.expect("topic create t", "");

@@ -112,6 +112,9 @@ pub trait ShareLog {
     /// The lag of a reader at this offset. `None` unless this broker leads the log.
     fn lag_from(&self, key: TopicPartition, from: Offset, read_committed: bool) -> Option<Lag>;
 
+    /// Compaction may have removed records below this offset.
+    fn compacted_end(&self, key: TopicPartition) -> Offset;
+
     /// If a read from an offset would wait for the object store, returns that wait.
     fn download(self: Rc<Self>, key: TopicPartition, from: Offset) -> Option<BoxedLocal<()>>;
 

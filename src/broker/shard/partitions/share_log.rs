@@ -61,6 +61,11 @@ impl ShareLog for ShareLogs {
         self.lags.position_of(key, from, !read_committed)?.lag
     }
 
+    fn compacted_end(&self, key: TopicPartition) -> Offset {
+        let logs = self.replicas.reader();
+        self.replicas.with(key, |_| logs.marks(key).first_dirty.max(logs.gaps_end(key))).unwrap_or(0)
+    }
+
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs> {
         self.watch(key).filter(|(led_in, _)| *led_in == epoch)?;
         let table = self.replicas.all();

@@ -210,19 +210,31 @@ impl Observer {
         self.oldest_read.notify();
     }
 
-    pub(super) fn status(&self, hosted: &Hosted, problems: Problems) -> Option<ShareStatus> {
-        let (mut progress, counts, visible_end, is_paused) =
-            hosted.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
-        let (unread, read_committed) = hosted.look(|it| (it.unread(), it.settings().read_committed))?;
-        if !unread.is_empty() {
-            // Markers, the gaps of compaction, and aborted records that the group skips are no work.
-            let (offsets, lag) = (
-                unread.end - unread.start,
-                self.site.log.lag_from(self.site.key, unread.start, read_committed),
-            );
+    /// The state machine counts offsets. Markers, the gaps of compaction, and aborted records that the group skips are no work.
+    fn progress(&self, hosted: &Hosted) -> Option<ShareProgress> {
+        let (mut progress, unread, read_committed) =
+            hosted.look(|it| (it.progress(), it.unread(), it.settings().read_committed))?;
+        let (log, key, offsets) = (&self.site.log, self.site.key, (unread.end - unread.start).max(0));
+        let has_held_back = progress.lag > offsets.unsigned_abs() + progress.locks;
+        if offsets > 0 {
+            let lag = log.lag_from(key, unread.start, read_committed);
             progress.lag -= lag.map_or(0, |it| (offsets - it.records).max(0).unsigned_abs());
             progress.is_lag_estimate = lag.is_none_or(|it| it.is_estimate);
         }
+        // Only the delivery of a released, delayed or blocked record shows whether compaction has removed it.
+        if has_held_back && progress.start < log.compacted_end(key) {
+            let left = log.lag_from(key, progress.start, read_committed).filter(|it| !it.is_estimate);
+            let most = left.map_or(u64::MAX, |it| it.records.unsigned_abs().max(progress.locks));
+            progress.lag = progress.lag.min(most);
+            progress.is_lag_estimate = progress.lag > 0;
+        }
+        Some(progress)
+    }
+
+    pub(super) fn status(&self, hosted: &Hosted, problems: Problems) -> Option<ShareStatus> {
+        let progress = self.progress(hosted)?;
+        let (counts, visible_end, is_paused) =
+            hosted.look(|it| (it.counts(), it.visible_end(), it.settings().is_paused))?;
         let limits = hosted.look(|it| (it.settings().lock_ms, it.settings().deliveries_max))?;
         let end = self.site.log.watch(self.site.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);
         let waiting =
