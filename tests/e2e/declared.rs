@@ -149,10 +149,12 @@ fn an_export_beside_a_mirror_has_the_groups_that_have_not_begun() {
     copy.expect("config alter --group early --set share.auto.offset.reset=earliest", "");
     copy.expect(&format!("mirror create m --source {}", source.broker.address), "");
     wait_for("the copy", || copy.expect("topic list", "").contains("theirs").then_some(()));
-    assert!(copy.expect("export", "").contains("earliest"), "with only copies");
+    assert!(copy.expect("export", "").contains("\n# [[group]]\n"), "with only copies");
     copy.expect("topic create ours --partitions 1", "");
     let exported = copy.expect("export", "");
     assert!(!exported.contains("theirs"), "{exported}");
+    let (own, comments) = exported.split_once("# [[group]]").expect("the group is a comment");
+    let exported = format!("{own}[[group]]{}", comments.replace("\n# ", "\n"));
     copy.expect("produce ours", "job\n");
     copy.expect("consume ours --share early -n 1", "");
     assert_eq!(copy.json(&format!("apply {} --delete", save(&folder, &exported)))["applied"], 0);

@@ -188,6 +188,7 @@ fn an_export_has_the_subjects_of_copied_topics() {
     wait_for("the copy", || copy.cluster.expect("topic list", "").contains("orders").then_some(()));
     let exported =
         wait_for("the subject", || Some(copy.expect("export")).filter(|it| it.contains("orders-value")));
+    assert!(exported.contains("\n# [[subject]]\n") && !exported.contains("\n[["), "{exported}");
     for text in [exported.as_str(), "subject = []"] {
         assert_eq!(copy.json(&format!("apply {} --delete", copy.save("cluster.toml", text)))["applied"], 0);
     }

@@ -17,10 +17,7 @@ pub fn export(resources: &Resources) -> String {
         write_table(&mut out, "topic", [("name", name.as_str().into())].into_iter().chain(numbers));
         write_settings(&mut out, "settings", &topic.settings);
     }
-    for (name, settings) in &resources.groups {
-        write_table(&mut out, "group", [("name", name.as_str().into())]);
-        write_settings(&mut out, "settings", settings);
-    }
+    write_groups(&mut out, &resources.groups);
     for (name, mechanisms) in &resources.users {
         let (file, mechanisms) =
             (format!("passwords/{}", file_name(name)), Vec::from_iter(mechanisms.iter().copied()));
@@ -59,8 +56,24 @@ pub fn export(resources: &Resources) -> String {
             &quotas.iter().map(|(name, it)| (name.clone(), it.to_string())).collect(),
         );
     }
-    resources.subjects.iter().for_each(|(name, subject)| write_subject(&mut out, name, subject));
+    // Applying a mirror's entries would undo changes of the source, or give its schemas other IDs.
+    let mut copies = String::new();
+    write_groups(&mut copies, &resources.copies.groups);
+    for (name, subject) in &resources.subjects {
+        write_subject(if resources.copies.has_subject(name) { &mut copies } else { &mut out }, name, subject);
+    }
+    if !copies.is_empty() {
+        out += "\n# A mirror may have written the rest. Uncomment the entries that are this cluster's own.\n";
+        out.extend(copies.lines().flat_map(|line| [if line.is_empty() { "" } else { "# " }, line, "\n"]));
+    }
     out
+}
+
+fn write_groups(out: &mut String, groups: &SortedMap<String, Settings>) {
+    for (name, settings) in groups {
+        write_table(out, "group", [("name", name.as_str().into())]);
+        write_settings(out, "settings", settings);
+    }
 }
 
 fn write_subject(out: &mut String, name: &str, subject: &Subject) {

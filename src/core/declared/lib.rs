@@ -43,10 +43,12 @@ pub struct Resources {
     pub copies: Copies,
 }
 
-/// What a cluster's mirrors keep up to date, so that a file doesn't delete it.
+/// What a cluster's mirrors may keep up to date, so that a file doesn't delete it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
     pub topics: SortedSet<String>,
+    /// The settings of the groups that read none of the cluster's own topics.
+    pub groups: SortedMap<String, Settings>,
     /// The cluster has only copies, so its groups and subjects are the source's too.
     pub is_standby: bool,
 }

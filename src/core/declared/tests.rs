@@ -171,6 +171,6 @@ fn subjects_stay_if_something_needs_them_and_go_before_what_they_need() {
     assert_eq!(surplus_subjects(&parse(FILE).unwrap(), &Copies::default(), &has), ["a", "d", "c"]);
     assert_eq!(surplus_subjects(&parse("subject = []").unwrap(), &Copies::default(), &has).len(), 7);
     assert!(surplus_subjects(&parse("topic = []").unwrap(), &Copies::default(), &has).is_empty());
-    let copies = Copies { topics: ["d".to_owned()].into(), is_standby: false };
+    let copies = Copies { topics: ["d".to_owned()].into(), ..Copies::default() };
     assert_eq!(surplus_subjects(&parse(FILE).unwrap(), &copies, &has), ["a"]);
 }

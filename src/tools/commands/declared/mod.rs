@@ -151,7 +151,7 @@ async fn propose(session: &mut Session, flags: &SourceFlags) -> Result<Proposal,
     if session.staleness().await?.is_some() {
         return Err(vec![Lined { line: 0, value: STALE.to_owned() }].into());
     }
-    let cluster = survey::managed(session, &file).await?;
+    let cluster = survey::survey(session, &file).await?;
     let mut plan = ringlog_declared::plan(&file, &cluster, flags.passwords)?;
     let refusals = execute(session, &plan.changes, Mode::Check).await?;
     if !refusals.is_empty() {
@@ -311,7 +311,7 @@ async fn settle(
     let until = session.world.mono() + SETTLING_MAX;
     loop {
         let plan =
-            ringlog_declared::plan(file, &survey::managed(session, file).await?, false).unwrap_or_default();
+            ringlog_declared::plan(file, &survey::survey(session, file).await?, false).unwrap_or_default();
         let changes = plan.changes.into_iter().map(|it| it.value);
         let left = Vec::from_iter(changes.chain(plan.deletions.into_iter().filter(|_| with_deletions)));
         let Some(first) = left.first() else { return Ok(None) };

@@ -13,25 +13,9 @@ use ringlog_declared::{Copies, Declaration, Resources, Settings, Topic};
 
 const TIERING: &str = "remote.storage.enable";
 
-/// The part of `survey` that a file may change or delete. A mirror may have written the settings of any group that doesn't
-/// read one of the cluster's own topics, so these are left out unless `file` names the group.
-pub(super) async fn managed(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
-    let mut resources = survey(session, file).await?;
-    let Resources { groups, copies, .. } = &mut resources;
-    if !copies.topics.is_empty() {
-        let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
-        for name in unnamed {
-            if copies.is_standby || !group::has_position_outside(session, &name, &copies.topics).await? {
-                groups.remove(&name);
-            }
-        }
-    }
-    Ok(resources)
-}
-
-/// What the cluster has. Internal topics, and the topics and ACLs that mirrors copy, are left out unless `file` names them.
+/// What the cluster has. Internal topics and all that mirrors copy are left out, unless `file` names them.
 pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<Resources, ClientError> {
-    let (topics, copies) = topics(session, file).await?;
+    let (topics, mut copies) = topics(session, file).await?;
     let listed = or_none(session.run(settings::list_groups()).await, true)?;
     let names: SortedSet<String> =
         listed.iter().map(ToString::to_string).chain(file.groups.keys().cloned()).collect();
@@ -44,6 +28,15 @@ pub(super) async fn survey(session: &mut Session, file: &Declaration) -> Result<
         }
         !settings.is_empty()
     });
+    // A group's settings may come from a mirror, unless the group reads one of the cluster's own topics.
+    if !copies.topics.is_empty() {
+        let unnamed = Vec::from_iter(groups.keys().filter(|it| !file.groups.contains_key(*it)).cloned());
+        for name in unnamed {
+            if copies.is_standby || !group::has_position_outside(session, &name, &copies.topics).await? {
+                copies.groups.extend(groups.remove_entry(&name));
+            }
+        }
+    }
     let mut acls = SortedSet::from_iter(or_none(session.run(acls::list(None)).await, file.acls.is_empty())?);
     if !copies.topics.is_empty() && !acls.is_empty() {
         let copied = session.run(mirrors::copied_acls()).await?;
@@ -83,7 +76,8 @@ async fn topics(
     let moving = SortedMap::from_iter(or_none(session.run(moves::list(TIMEOUT_MS)).await, true)?);
     let names = answer.topics.iter().filter(|it| !it.is_internal).map(topic_name);
     let (copied, own): (SortedSet<_>, SortedSet<_>) = names.partition(|name| storage.mirror(name).is_some());
-    let copies = Copies { is_standby: own.is_empty() && !copied.is_empty(), topics: copied };
+    let copies =
+        Copies { is_standby: own.is_empty() && !copied.is_empty(), topics: copied, ..Copies::default() };
     let mut topics = SortedMap::new();
     for topic in &answer.topics {
         let name = topic_name(topic);
