@@ -221,10 +221,10 @@ impl Observer {
             progress.lag -= lag.map_or(0, |it| (offsets - it.records).max(0).unsigned_abs());
             progress.is_lag_estimate = lag.is_none_or(|it| it.is_estimate);
         }
-        // Only the delivery of a released, delayed or blocked record shows whether compaction has removed it.
+        // Only the next read of a record that waits shows whether compaction has removed it. Members finish theirs anyway.
         if has_held_back && progress.start < log.compacted_end(key) {
             let left = log.lag_from(key, progress.start, read_committed).filter(|it| !it.is_estimate);
-            let most = left.map_or(u64::MAX, |it| it.records.unsigned_abs().max(progress.locks));
+            let most = left.map_or(u64::MAX, |it| it.records.unsigned_abs() + progress.locks);
             progress.lag = progress.lag.min(most);
             progress.is_lag_estimate = progress.lag > 0;
         }
