@@ -56,7 +56,8 @@ pub fn export(resources: &Resources) -> String {
             &quotas.iter().map(|(name, it)| (name.clone(), it.to_string())).collect(),
         );
     }
-    // Applying a mirror's entries would undo changes of the source, or give its schemas other IDs.
+    // Mirrored entries are commented out. Applying them could revert changes made at the source, or register its schemas
+    // under different IDs.
     let mut copies = String::new();
     write_groups(&mut copies, &resources.copies.groups);
     for (name, subject) in &resources.subjects {

@@ -43,11 +43,11 @@ pub struct Resources {
     pub copies: Copies,
 }
 
-/// What a cluster's mirrors may keep up to date, so that a file doesn't delete it.
+/// Resources that a mirror may manage. `apply --delete` leaves them alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
     pub topics: SortedSet<String>,
-    /// The settings of the groups that read none of the cluster's own topics.
+    /// Group settings that may be mirrored, because the group has no position in a local topic.
     pub groups: SortedMap<String, Settings>,
     /// The cluster has only copies, so its groups and subjects are the source's too.
     pub is_standby: bool,

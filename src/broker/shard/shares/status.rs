@@ -210,7 +210,8 @@ impl Observer {
         self.oldest_read.notify();
     }
 
-    /// The state machine counts offsets. Markers, the gaps of compaction, and aborted records that the group skips are no work.
+    /// The state machine's progress, with its lag converted from offsets to records. Markers, compacted records and skipped
+    /// aborted records don't count.
     fn progress(&self, hosted: &Hosted) -> Option<ShareProgress> {
         let (mut progress, unread, read_committed) =
             hosted.look(|it| (it.progress(), it.unread(), it.settings().read_committed))?;
@@ -221,7 +222,8 @@ impl Observer {
             progress.lag -= lag.map_or(0, |it| (offsets - it.records).max(0).unsigned_abs());
             progress.is_lag_estimate = lag.is_none_or(|it| it.is_estimate);
         }
-        // Only the next read of a record that waits shows whether compaction has removed it. Members finish theirs anyway.
+        // Compaction may have removed waiting records, so cap the lag at what the log still has. Locked records are added
+        // because members already have them.
         if has_held_back && progress.start < log.compacted_end(key) {
             let left = log.lag_from(key, progress.start, read_committed).filter(|it| !it.is_estimate);
             let most = left.map_or(u64::MAX, |it| it.records.unsigned_abs() + progress.locks);

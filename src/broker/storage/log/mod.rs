@@ -271,7 +271,7 @@ impl PartitionLog {
         }
     }
 
-    /// Begins a new segment without an append.
+    /// Closes the active segment, and begins an empty one.
     pub(crate) fn close_active_segment(&mut self, now_ms: i64) {
         let next = self.segments.active().next;
         self.push_segment(next, now_ms);
